@@ -523,12 +523,12 @@ impl Config {
     /// Checks that the largest message that raft can make fits the frame.
     #[doc(hidden)]
     pub fn validate_frame(&self, frame: usize) -> Result<(), ConfigError> {
-        let (message, frame) = (self.largest_message(), frame as u64);
+        let message = self.largest_message();
+        let frame = frame as u64;
         if message > frame {
-            Err(ConfigError::MessageBeyondFrame { message, frame })
-        } else {
-            Ok(())
+            return Err(ConfigError::MessageBeyondFrame { message, frame });
         }
+        Ok(())
     }
 
     /// Checks that the settings fit together. Starting a node does the same.

@@ -329,13 +329,14 @@ pub trait StateMachine: Send + 'static {
 /// Flushes a state machine that keeps its own data, and checks that it has stored the index.
 pub(crate) fn flush_checked(machine: &mut impl StateMachine, index: u64) -> Result<(), ApplyError> {
     machine.flush(index)?;
-    match machine.applied_index() {
-        stored if stored >= index => Ok(()),
-        stored => {
-            Err(format!("after `flush({index})`, `applied_index` is {stored}: store the index")
-                .into())
-        }
+
+    let stored = machine.applied_index();
+    if stored < index {
+        let reason =
+            format!("after `flush({index})`, `applied_index` is {stored}: store the index");
+        return Err(reason.into());
     }
+    Ok(())
 }
 
 /// The state at one time, which another thread writes to a snapshot.

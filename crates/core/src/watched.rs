@@ -108,7 +108,13 @@ impl Content {
     pub fn restore(mut self, state: &mut impl StateMachine) -> Result<(), RestoreError> {
         let is_preloaded = state.preloads_snapshot();
         state.restore(self.reading.id, &mut self)?;
-        Ok(if is_preloaded { self.reading.error.check() } else { self.reading.finish() }?)
+
+        if is_preloaded {
+            self.reading.error.check()?;
+        } else {
+            self.reading.finish()?;
+        }
+        Ok(())
     }
 }
 

@@ -7,7 +7,7 @@ use oarlock_membership::{Cluster, Member};
 
 use super::backup::cluster_of_backup;
 use super::objections::{RunningMember, has_run};
-use super::{BootError, Recovered};
+use super::{BootError, Recovered, has_listed};
 use crate::SnapshotView;
 use crate::error::Unwelcome;
 
@@ -188,7 +188,8 @@ impl Founder {
         answers: &[Answer],
         peers: &[Vec<String>],
     ) -> Result<Option<Unwelcome>, Unwelcome> {
-        let (id, is_waiting) = (self.id, self.other_cluster.is_some());
+        let id = self.id;
+        let is_waiting = self.other_cluster.is_some();
         if answers.contains(&Answer::Remembers) {
             return Err(Unwelcome::AlreadyBootstrapped { id });
         }
@@ -199,47 +200,64 @@ impl Founder {
 
         let mut strangers = 0;
         for known in clusters {
-            let (is_ours, is_predecessor) = (self.is_ours(known), self.is_predecessor(known));
-            if known.is_removed(id) {
-                // If its successor has run too, this one would be refused as a joiner (M21).
-                let successor = self.at_own_address(known).filter(|it| has_run(known, it.id));
-                return Err(successor.map_or(Unwelcome::Removed { id }, |it| {
-                    Unwelcome::AlreadyBootstrapped { id: it.id }
-                }));
-            }
-            if let Some(listed) = self.at_own_address(known).filter(|_| !is_ours && !is_predecessor)
-            {
-                // A member that has run would be refused as a joiner too (M21).
-                return Err(match has_run(known, listed.id) {
-                    true => Unwelcome::AlreadyBootstrapped { id: listed.id },
-                    false => Unwelcome::ListedElsewhere { theirs: known.id() },
-                });
-            }
-            if is_ours && has_run(known, id) {
-                return Err(Unwelcome::AlreadyBootstrapped { id });
-            }
-
-            if !is_ours {
+            self.check_place(known)?;
+            if !self.is_ours(known) {
                 self.other_cluster = Some(known.id());
                 // A peer that runs alone may have started with a package's defaults, and be the next to start over.
                 let may_follow = self.can_wait && known.members().len() == 1;
-                strangers += usize::from(!is_predecessor && !may_follow);
+                strangers += usize::from(!self.is_predecessor(known) && !may_follow);
             }
         }
         if strangers > 0 && strangers == answers.len() {
             return Err(Unwelcome::Strangers { ours: self.cluster.id() });
         }
 
-        let is_fellow =
-            |answer: &Answer| answer.cluster(true).is_some_and(|known| self.is_ours(known));
-        let Some(theirs) = self.other_cluster.filter(|_| !answers.iter().all(is_fellow)) else {
+        let Some(theirs) = self.other_cluster else { return Ok(None) };
+        if answers.iter().all(|answer| self.is_fellow(answer)) {
             return Ok(None);
-        };
-        let missing = answers.iter().zip(peers).filter(|(answer, _)| !is_fellow(answer));
+        }
+        let missing = answers.iter().zip(peers).filter(|(answer, _)| !self.is_fellow(answer));
         Ok(Some(Unwelcome::OtherCluster {
             theirs,
             missing: missing.flat_map(|(_, urls)| urls.clone()).collect(),
         }))
+    }
+
+    /// Refuses this founder if `known` has removed it, has seen it run, or is another cluster that lists its address.
+    fn check_place(&self, known: &Cluster) -> Result<(), Unwelcome> {
+        let id = self.id;
+        let listed = self.at_own_address(known);
+        if known.is_removed(id) {
+            // If its successor has run too, this one would be refused as a joiner (M21).
+            if let Some(successor) = listed
+                && has_run(known, successor.id)
+            {
+                return Err(Unwelcome::AlreadyBootstrapped { id: successor.id });
+            }
+            return Err(Unwelcome::Removed { id });
+        }
+
+        let is_ours = self.is_ours(known);
+        if let Some(listed) = listed
+            && !is_ours
+            && !self.is_predecessor(known)
+        {
+            // A member that has run would be refused as a joiner too (M21).
+            if has_run(known, listed.id) {
+                return Err(Unwelcome::AlreadyBootstrapped { id: listed.id });
+            }
+            return Err(Unwelcome::ListedElsewhere { theirs: known.id() });
+        }
+
+        if is_ours && has_run(known, id) {
+            return Err(Unwelcome::AlreadyBootstrapped { id });
+        }
+        Ok(())
+    }
+
+    /// Whether a peer runs this founder's cluster, or waits to bootstrap it.
+    fn is_fellow(&self, answer: &Answer) -> bool {
+        answer.cluster(true).is_some_and(|known| self.is_ours(known))
     }
 
     fn is_ours(&self, known: &Cluster) -> bool {
@@ -250,16 +268,10 @@ impl Founder {
     /// Takes the variant that other founders run (L11). If they run different ones, it takes that which has had a
     /// leader, then that of more founders, then the lowest.
     fn adopt_begun_variant(&mut self, clusters: &[&Cluster]) {
-        let weigh = |variant: &&Cluster| {
-            let theirs = clusters.iter().filter(|known| known.id() == variant.id());
-            (
-                theirs.clone().any(|known| known.members().any(|it| has_run(known, it.id))),
-                theirs.count(),
-            )
-        };
-
-        let running = self.variants.iter().rev().filter(|variant| weigh(variant).1 > 0);
-        if let Some(begun) = running.max_by_key(weigh) {
+        let variants = self.variants.iter().rev();
+        let running =
+            variants.filter(|variant| clusters.iter().any(|known| known.id() == variant.id()));
+        if let Some(begun) = running.max_by_key(|variant| weight_of(variant, clusters)) {
             self.cluster = begun.clone();
         }
     }
@@ -271,15 +283,24 @@ impl Founder {
     /// Whether the founders are replacing this cluster machine by machine: it has run at this member's address, lies on
     /// their addresses alone, and has another token. Member ids come from the token, so a common one shows the same.
     fn is_predecessor(&self, known: &Cluster) -> bool {
-        let is_replaced = |old: &Member| {
-            old.peer_urls.iter().any(|url| self.cluster.member_by_peer_url(url).is_some())
-        };
-        let is_common = |new: &Member| known.member(new.id).is_some() || known.is_removed(new.id);
         self.can_wait
             && self.at_own_address(known).is_some_and(|old| has_run(known, old.id))
-            && known.members().all(is_replaced)
-            && !self.cluster.members().any(is_common)
+            && known.members().all(|old| self.has_address_of(old))
+            && !self.cluster.members().any(|new| has_listed(known, new.id))
     }
+
+    /// Whether a founder has one of the peer URLs of `old`.
+    fn has_address_of(&self, old: &Member) -> bool {
+        old.peer_urls.iter().any(|url| self.cluster.member_by_peer_url(url).is_some())
+    }
+}
+
+/// Whether `variant` has had a leader, and how many of `clusters` are of that variant.
+fn weight_of(variant: &Cluster, clusters: &[&Cluster]) -> (bool, usize) {
+    let theirs = clusters.iter().filter(|known| known.id() == variant.id());
+    let has_had_leader =
+        theirs.clone().any(|known| known.members().any(|member| has_run(known, member.id)));
+    (has_had_leader, theirs.count())
 }
 
 /// Refuses to found a cluster that exists. Its members would treat this one as the member that it was before it lost

@@ -97,8 +97,7 @@ pub fn found_as_admitted(
     let write_content = |head: &SnapshotHead, to: &mut dyn Write| {
         head.write_to(to).map_err(not_written)?;
         let mut again = XxHash3_64::new();
-        let update = |bytes: &[u8]| again.write(bytes);
-        let mut writer = ViewWriter::new(Hashed { to, update });
+        let mut writer = ViewWriter::new(Hashed { to, update: |bytes: &[u8]| again.write(bytes) });
         writer.write_view(content).map_err(not_written)?;
         is_empty = !writer.is_used();
         if again.finish() == fingerprint { Ok(()) } else { Err(BootError::BackupChanges) }
@@ -131,7 +130,8 @@ pub(super) fn cluster_of_backup(
     founders: &Cluster,
     content: &mut dyn SnapshotView,
 ) -> Result<(Cluster, u64), BootError> {
-    let (mut hash, mut fingerprint) = (Sha256::new(), XxHash3_64::new());
+    let mut hash = Sha256::new();
+    let mut fingerprint = XxHash3_64::new();
     let update = |bytes: &[u8]| {
         hash.update(bytes);
         fingerprint.write(bytes);
@@ -167,23 +167,23 @@ pub fn found_from_state(
 
     let is_bare = content.is_none();
     let library = cluster.levels().library;
-    if library > levels::LIBRARY || is_bare && library < levels::BARE_HEADS {
+    let lacks_bare_heads = is_bare && library < levels::BARE_HEADS;
+    if library > levels::LIBRARY || lacks_bare_heads {
         return Err(BootError::Founders(
             "their library level does not fit this version or this state",
         ));
     }
 
-    let write_content = |head: &SnapshotHead, to: &mut dyn Write| {
+    let history =
+        cluster.history().filter(|history| history.index == INDEX && library >= levels::HISTORY);
+    let cluster = cluster.clone().with_history(history);
+    let recovered = found_at_snapshot(store, snapshots, id, cluster, |head, to| {
         let written = match content {
             Some(view) => head.write_to(to).and_then(|()| ViewWriter::new(to).write_view(view)),
             None => head.write_bare(to),
         };
         written.map_err(not_written)
-    };
-
-    let history = cluster.history().filter(|it| it.index == INDEX && library >= levels::HISTORY);
-    let cluster = cluster.clone().with_history(history);
-    let recovered = found_at_snapshot(store, snapshots, id, cluster, write_content)?;
+    })?;
     Ok(Recovered { is_bare, ..recovered }.sealed())
 }
 
@@ -203,8 +203,12 @@ fn found_at_snapshot(
     let learners = cluster.learners().map(|member| member.id).collect();
     let conf_state = ConfState { voters, learners, ..ConfState::default() };
     let mark = SnapshotMark { index: INDEX, term: TERM, conf_state };
-    let (window, births) = (Window::new(), BTreeMap::new());
-    let head = SnapshotHead { mark: mark.clone(), cluster: cluster.clone(), window, births };
+    let head = SnapshotHead {
+        mark: mark.clone(),
+        cluster: cluster.clone(),
+        window: Window::new(),
+        births: BTreeMap::new(),
+    };
 
     let mut sink = snapshots.create(head.id())?;
     let mut buffered = BufWriter::with_capacity(1 << 16, &mut sink);

@@ -31,7 +31,8 @@ impl Boundaries {
     /// Checks the numbers that raft-rs asserts, before any entry is read.
     pub(super) fn of(state: &LogState, snapshot: Option<&SnapshotMark>) -> Result<Self, BootError> {
         let snapshot = snapshot.cloned().unwrap_or_default();
-        let (first, last) = (state.first_index, state.last_index);
+        let first = state.first_index;
+        let last = state.last_index;
         if first > snapshot.index + 1 {
             return Err(BootError::Gap { snapshot: snapshot.index, first });
         }
@@ -62,13 +63,7 @@ pub(super) fn find_snapshot(
 ) -> Result<Option<FoundSnapshot>, BootError> {
     let Some(mark) = &state.snapshot else { return Ok(None) };
 
-    let vouched = |id: SnapshotId| {
-        id == mark.id()
-            || id.index < mark.index
-                && id.index + 1 >= state.first_index
-                && reader.term(id.index).is_ok_and(|term| term == id.term)
-    };
-    let Some(id) = snapshots.newest(&vouched)? else {
+    let Some(id) = snapshots.newest(&|id| is_confirmed(id, mark, reader, state))? else {
         if state.first_index == 1 && state.last_index >= mark.index {
             // The log is complete from its first entry on. Nothing is lost, but the start takes longer.
             log::warn!(
@@ -92,12 +87,27 @@ pub(super) fn find_snapshot(
     let (head, has_content) = SnapshotHead::read_any(&mut source.content)
         .map_err(|source| BootError::SnapshotHead { id, source })?;
     let conf = convert::conf_state_to_record(&head.mark.conf_state);
-    let agrees = head.id() == id
-        && (id != mark.id() || conf == convert::conf_state_to_record(&mark.conf_state));
-    if !agrees {
+    let is_marked = id == mark.id();
+    let differs_from_mark = is_marked && conf != convert::conf_state_to_record(&mark.conf_state);
+    if head.id() != id || differs_from_mark {
         return Err(BootError::SnapshotDisagrees(id));
     }
     Ok(Some(FoundSnapshot { head, len: source.len, has_content }))
+}
+
+/// Whether the log, whose newest mark is `mark`, confirms the snapshot `id`.
+fn is_confirmed(
+    id: SnapshotId,
+    mark: &SnapshotMark,
+    reader: &dyn LogReader,
+    state: &LogState,
+) -> bool {
+    if id == mark.id() {
+        return true;
+    }
+    id.index < mark.index
+        && id.index + 1 >= state.first_index
+        && reader.term(id.index).is_ok_and(|term| term == id.term)
 }
 
 /// The newest snapshot that is stored, whether or not it can be read. No snapshot is set aside.
@@ -131,13 +141,17 @@ pub(super) fn check_log(
         }
         changes.append(&chunk);
         for entry in chunk {
-            let (expected, found) = (index + 1, entry.index);
+            let expected = index + 1;
+            let found = entry.index;
             if found != expected {
                 return Err(BootError::NotContiguous { found, expected });
             }
             if entry.term < term || entry.term == 0 {
-                let (index, term, previous) = (found, entry.term, term);
-                return Err(BootError::TermGoesBack { index, term, previous });
+                return Err(BootError::TermGoesBack {
+                    index: found,
+                    term: entry.term,
+                    previous: term,
+                });
             }
 
             check_entry(&entry)?;
@@ -164,8 +178,8 @@ fn check_entry(entry: &Entry) -> Result<(), BootError> {
         if let Payload::Levels(to) = payload
             && to.library > levels::LIBRARY
         {
-            let (needed, reads) = (to.library, levels::LIBRARY);
-            return Err(BootError::Level { index, needed, reads }); // a newer version wrote it (L4)
+            // A newer version wrote it (L4).
+            return Err(BootError::Level { index, needed: to.library, reads: levels::LIBRARY });
         }
     }
     Ok(())

@@ -223,11 +223,10 @@ impl Recovered {
     #[must_use]
     pub fn latest_members(&self) -> Vec<Member> {
         let log = &self.committed_cluster;
-        let is_known = |id| log.member(id).is_some() || log.is_removed(id);
-        if !is_known(self.id) {
+        if !has_listed(log, self.id) {
             return self.contacts.clone();
         }
-        let added_later = self.contacts.iter().filter(|contact| !is_known(contact.id));
+        let added_later = self.contacts.iter().filter(|contact| !has_listed(log, contact.id));
         log.members().chain(added_later).cloned().collect()
     }
 
@@ -276,11 +275,16 @@ impl Recovered {
     /// [`Identity::urls`].
     #[must_use]
     pub fn identity(&self) -> Identity {
-        let contact = || self.contacts.iter().find(|member| member.id == self.id);
-        let own = self.cluster.member(self.id).or_else(contact);
+        let own = self.own_member();
         Identity::new(self.id, self.cluster.id())
             .incarnation(self.incarnation)
             .urls(own.into_iter().flat_map(|own| &own.peer_urls))
+    }
+
+    /// This member in the cluster, or else among the contacts.
+    fn own_member(&self) -> Option<&Member> {
+        let listed = self.cluster.member(self.id);
+        listed.or_else(|| self.contacts.iter().find(|member| member.id == self.id))
     }
 
     /// The levels that a member must read to continue from here: those of the last entry that raises them, committed or
@@ -294,13 +298,12 @@ impl Recovered {
     /// rescue has removed are left out. A snapshot from before the rescue still lists them, and if they returned with
     /// the old cluster's id, they would end the rescued member.
     pub fn others(&self) -> impl Iterator<Item = &Member> {
-        let current = self.cluster.epoch() >= self.rescue_epoch;
-        let members = self.cluster.members().filter(move |_| current);
-        let contacts = self.contacts.iter().filter(move |contact| {
-            let known =
-                self.cluster.member(contact.id).is_some() || self.cluster.is_removed(contact.id);
-            !(current && known)
-        });
+        let is_current = self.cluster.epoch() >= self.rescue_epoch;
+        let members = self.cluster.members().filter(move |_| is_current);
+        let contacts = self
+            .contacts
+            .iter()
+            .filter(move |contact| !is_current || !has_listed(&self.cluster, contact.id));
         members.chain(contacts).filter(|member| member.id != self.id)
     }
 
@@ -315,7 +318,8 @@ impl Recovered {
     /// # Errors
     /// [`StartError::StateMachineAhead`] and [`StartError::StateMachineBehind`].
     pub fn check_applied(&self, applied: u64) -> Result<(), StartError> {
-        let (last_index, snapshot) = (self.last_index, self.applied());
+        let last_index = self.last_index;
+        let snapshot = self.applied();
         if applied > last_index {
             return Err(StartError::StateMachineAhead { applied, last_index });
         }
@@ -334,11 +338,13 @@ impl Recovered {
             return false;
         }
 
-        Metadata::decode(state.metadata.clone()).is_ok_and(|metadata| {
-            (metadata.id, metadata.cluster_id) == (self.id, self.cluster.id())
-                && (metadata.birth, metadata.incarnation) == (self.birth, self.incarnation)
-        }) && (state.hard_state.term, state.hard_state.vote)
-            == (self.hard_state.term, self.hard_state.vote)
+        let Ok(metadata) = Metadata::decode(state.metadata.clone()) else { return false };
+        metadata.id == self.id
+            && metadata.cluster_id == self.cluster.id()
+            && metadata.birth == self.birth
+            && metadata.incarnation == self.incarnation
+            && state.hard_state.term == self.hard_state.term
+            && state.hard_state.vote == self.hard_state.vote
             && state.last_index == self.last_index
     }
 
@@ -372,7 +378,9 @@ impl Recovered {
     /// As for [`LogView::new`]. [`LogError::Other`] with a [`FieldChanged`] if `snapshot` or `hard_state` was changed.
     pub fn view(&self, reader: Arc<dyn LogReader>, budget: u64) -> Result<LogView, LogError> {
         self.check_view_fields().map_err(|changed| LogError::Other(changed.into()))?;
-        let (start, hard_state) = (self.snapshot.clone(), self.hard_state.clone());
+
+        let start = self.snapshot.clone();
+        let hard_state = self.hard_state.clone();
         let changes = self.changes.clone();
         let mut view = LogView::with_changes(reader, start, hard_state, budget, changes)?;
 
@@ -383,6 +391,11 @@ impl Recovered {
         }
         Ok(view)
     }
+}
+
+/// Whether `id` is a member of `cluster`, or was one.
+fn has_listed(cluster: &Cluster, id: u64) -> bool {
+    cluster.member(id).is_some() || cluster.is_removed(id)
 }
 
 /// Records that no promise longer than `longest` is in force, so that later starts need not wait for one. Call it only

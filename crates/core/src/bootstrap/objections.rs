@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use oarlock_membership::{Cluster, Levels, cluster_id};
 use oarlock_wire::levels::LIBRARY;
 
-use super::Recovered;
+use super::{Recovered, has_listed};
 use crate::Vitals;
 use crate::error::{Unwelcome, Verdict};
 use crate::log_view::HistoryState;
@@ -49,12 +49,13 @@ impl RunningMember {
     /// A member that has not replayed its log yet.
     #[must_use]
     pub fn booted(recovered: &Recovered) -> Self {
+        let voters = recovered.contacts.iter().filter(|contact| contact.is_voter());
         Self {
             id: recovered.id,
             birth: recovered.birth,
             cluster: recovered.cluster.clone().with_births(recovered.known_births()),
             urls: recovered.identity().urls,
-            voters: recovered.contacts.iter().filter(|it| it.is_voter()).map(|it| it.id).collect(),
+            voters: voters.map(|voter| voter.id).collect(),
             history: recovered.history(),
             has_leader: false,
             started_alone: recovered.rescue_epoch == 0
@@ -131,7 +132,7 @@ impl RunningMember {
     /// over outdated addresses. A cluster that ran at the member's address before may be about to be replaced.
     fn is_concerned_by(&self, known: &Cluster) -> bool {
         if known.id() == self.cluster.id() {
-            return known.member(self.id).is_some() || known.is_removed(self.id);
+            return has_listed(known, self.id);
         }
         let mut listed = self.urls.iter().filter_map(|url| known.member_by_peer_url(url));
         listed.any(|listed| self.has_published() || !has_run(known, listed.id))
@@ -140,23 +141,26 @@ impl RunningMember {
     /// Why the member at the address of `peer` and this one refuse each other, if they do.
     #[must_use]
     pub fn objection(&self, peer: u64, known: &Cluster) -> Option<Unwelcome> {
+        if known.id() != self.cluster.id() {
+            return Some(Unwelcome::Strangers { ours: self.cluster.id() });
+        }
+        if self.shares_history(known) {
+            return None;
+        }
+
+        if self.is_other_directory(known) {
+            // A directory that has had a leader holds a history of its own, and may be the one with the real data.
+            if self.has_published() {
+                return Some(Unwelcome::OtherHistory { id: self.id });
+            }
+            return Some(Unwelcome::AlreadyBootstrapped { id: self.id });
+        }
+
         let is_peer_replaced =
             self.cluster.birth(peer).zip(known.birth(peer)).is_some_and(|(was, is)| was != is);
-        if known.id() != self.cluster.id() {
-            Some(Unwelcome::Strangers { ours: self.cluster.id() })
-        } else if self.shares_history(known) {
-            None
-        } else if self.is_other_directory(known) {
-            // A directory that has had a leader holds a history of its own, and may be the one with the real data.
-            Some(match self.has_published() {
-                true => Unwelcome::OtherHistory { id: self.id },
-                false => Unwelcome::AlreadyBootstrapped { id: self.id },
-            })
-        } else {
-            let is_other =
-                self.is_foreign(known) || is_peer_replaced || self.is_listed_as_removed(known);
-            is_other.then_some(Unwelcome::OtherHistory { id: self.id })
-        }
+        let is_other =
+            self.is_foreign(known) || is_peer_replaced || self.is_listed_as_removed(known);
+        is_other.then_some(Unwelcome::OtherHistory { id: self.id })
     }
 
     /// Checks the peers' answers, which are keyed by the id of the member that was asked. If this member may continue,
@@ -165,55 +169,85 @@ impl RunningMember {
     /// # Errors
     /// The member has to end.
     pub fn check(&self, answers: &BTreeMap<u64, Cluster>) -> Result<BTreeSet<u64>, Unwelcome> {
-        let Self { id, cluster, voters, .. } = self;
         if let Some((&by, _)) =
             answers.iter().find(|(peer, known)| self.is_left_out_by(**peer, known))
         {
-            return Err(Unwelcome::Verdict { id: *id, verdict: Verdict::LeftOut { by } });
+            return Err(Unwelcome::Verdict { id: self.id, verdict: Verdict::LeftOut { by } });
+        }
+        for known in answers.values() {
+            self.check_answer(known)?;
         }
 
         let objections: BTreeMap<_, _> = answers
             .iter()
             .filter_map(|(peer, known)| Some((*peer, self.objection(*peer, known)?)))
             .collect();
-        let is_majority = |counts: &dyn Fn(&u64) -> bool| {
-            2 * voters.iter().filter(|it| counts(it)).count() > voters.len()
-        };
 
+        // The objections of voters that speak against this member.
+        let reasons: Vec<&Unwelcome> = objections
+            .iter()
+            .filter(|(peer, _)| self.voters.contains(peer) && self.must_heed(&answers[peer]))
+            .map(|(_, reason)| reason)
+            .collect();
+        let most_accept = self.is_majority(self.voters.len() - reasons.len());
+        if let Some(&reason) = reasons.first()
+            && !most_accept
+            && !self.has_majority(answers, &objections)
+        {
+            return Err(reason.clone());
+        }
+        Ok(objections.into_keys().collect())
+    }
+
+    /// Fails if one answer alone proves that this member was removed, or has run from another directory.
+    fn check_answer(&self, known: &Cluster) -> Result<(), Unwelcome> {
+        let is_same_cluster =
+            known.id() == self.cluster.id() || is_variant(self.cluster.id(), known.id());
+        let may_be_ours = is_same_cluster && !self.has_leader && !self.history.is_settled;
+        let is_credible = self.shares_history(known) || may_be_ours;
+        if is_credible && !self.has_published() && self.is_other_directory(known) {
+            return Err(Unwelcome::AlreadyBootstrapped { id: self.id });
+        }
+
+        if self.is_removed_by(known) {
+            return Err(Unwelcome::Removed { id: self.id });
+        }
+        Ok(())
+    }
+
+    /// Whether an objection from `known` counts against this member.
+    fn must_heed(&self, known: &Cluster) -> bool {
+        self.is_concerned_by(known) && !self.outranks(known)
+    }
+
+    /// Whether the member that answered stops itself when it queries this one: a founder at higher levels (L11), or a
+    /// founder that bootstrapped again alone (M9).
+    fn outranks(&self, known: &Cluster) -> bool {
+        let is_alone = known.members().len() == 1 && known.removed().is_empty();
+        let is_duplicate = known.id() == self.cluster.id() && is_alone;
+        is_variant(known.id(), self.cluster.id()) || is_duplicate
+    }
+
+    /// Whether this member has a leader, or forms a majority with the voters that have answered without an objection.
+    fn has_majority(
+        &self,
+        answers: &BTreeMap<u64, Cluster>,
+        objections: &BTreeMap<u64, Unwelcome>,
+    ) -> bool {
         // A learner never forgets its leader.
-        let has_leader = self.has_leader && voters.contains(id);
-        let has_majority = has_leader
-            || is_majority(&|voter| {
-                voter == id || answers.contains_key(voter) && !objections.contains_key(voter)
-            });
-
-        for known in answers.values() {
-            let is_same_cluster =
-                known.id() == cluster.id() || is_variant(cluster.id(), known.id());
-            let is_credible = self.shares_history(known)
-                || is_same_cluster && !self.has_leader && !self.history.is_settled;
-            if is_credible && !self.has_published() && self.is_other_directory(known) {
-                return Err(Unwelcome::AlreadyBootstrapped { id: *id });
-            }
-            if self.is_removed_by(known) {
-                return Err(Unwelcome::Removed { id: *id });
-            }
+        if self.has_leader && self.voters.contains(&self.id) {
+            return true;
         }
 
-        // A founder at higher levels (L11), or a founder that bootstrapped again alone (M9), stops itself when it
-        // queries this member.
-        let gives_way = |known: &Cluster| {
-            let is_alone = known.members().len() == 1 && known.removed().is_empty();
-            is_variant(known.id(), cluster.id()) || known.id() == cluster.id() && is_alone
-        };
-        let counts = |known: &Cluster| self.is_concerned_by(known) && !gives_way(known);
-        let counted = |voter: &u64| objections.get(voter).filter(|_| counts(&answers[voter]));
-        match voters.iter().find_map(counted) {
-            Some(reason) if !has_majority && !is_majority(&|voter| counted(voter).is_none()) => {
-                Err(reason.clone())
-            }
-            _ => Ok(objections.into_keys().collect()),
-        }
+        let agreeing = self.voters.iter().filter(|voter| {
+            let agrees = answers.contains_key(voter) && !objections.contains_key(voter);
+            **voter == self.id || agrees
+        });
+        self.is_majority(agreeing.count())
+    }
+
+    fn is_majority(&self, voters: usize) -> bool {
+        2 * voters > self.voters.len()
     }
 
     /// Checks the answers from the members of a cluster that has dialled this member.
@@ -222,23 +256,33 @@ impl RunningMember {
     /// This is a sole founder, and most of that cluster's other voters run and know it by another directory. If it
     /// was the only voter, the learners count instead.
     pub fn check_duplicate(&self, answers: &BTreeMap<u64, Cluster>) -> Result<(), Unwelcome> {
-        let lists_another = |known: &Cluster| {
-            known.id() == self.cluster.id()
-                && known.member(self.id).is_some()
-                && self.is_other_directory(known)
-        };
-        let has_majority = |known: &Cluster| {
-            let is_only_voter = known.voters().all(|voter| voter.id == self.id);
-            let others =
-                known.members().filter(|it| it.id != self.id && (it.is_voter() || is_only_voter));
-            let agree = others.clone().filter(|it| answers.get(&it.id).is_some_and(lists_another));
-            lists_another(known) && 2 * agree.count() > others.count()
-        };
-
-        if self.is_sole_founder() && answers.values().any(has_majority) {
+        if self.is_sole_founder()
+            && answers.values().any(|known| self.is_outvoted_in(known, answers))
+        {
             return Err(Unwelcome::AlreadyBootstrapped { id: self.id });
         }
         Ok(())
+    }
+
+    /// Whether `known`, and most of its other voters, list this member with another directory.
+    fn is_outvoted_in(&self, known: &Cluster, answers: &BTreeMap<u64, Cluster>) -> bool {
+        if !self.has_duplicate_in(known) {
+            return false;
+        }
+
+        let is_only_voter = known.voters().all(|voter| voter.id == self.id);
+        let witnesses = known.members().filter(|member| member.is_voter() || is_only_voter);
+        let others = witnesses.filter(|member| member.id != self.id);
+        let their_answers = others.clone().filter_map(|member| answers.get(&member.id));
+        let agreeing = their_answers.filter(|answer| self.has_duplicate_in(answer));
+        2 * agreeing.count() > others.count()
+    }
+
+    /// Whether `known` is this member's cluster, and lists this member with another directory.
+    fn has_duplicate_in(&self, known: &Cluster) -> bool {
+        known.id() == self.cluster.id()
+            && known.member(self.id).is_some()
+            && self.is_other_directory(known)
     }
 
     /// Checks the answer of a peer that has dialled this member's address.
@@ -248,7 +292,7 @@ impl RunningMember {
     /// the cluster grew, which no leader will ever greet.
     pub fn check_outgrown(&self, known: &Cluster, vitals: &Vitals) -> Result<(), Unwelcome> {
         let leads_alone =
-            vitals.leader == self.id && self.cluster.voters().map(|it| it.id).eq([self.id]);
+            vitals.leader == self.id && self.cluster.voters().map(|voter| voter.id).eq([self.id]);
         if leads_alone && self.shares_history(known) && self.is_listed_as_removed(known) {
             let verdict = Verdict::Diverged { commit: vitals.commit };
             return Err(Unwelcome::Verdict { id: self.id, verdict });
@@ -266,22 +310,27 @@ impl RunningMember {
             return Err(Unwelcome::Removed { id: self.id });
         }
 
-        let is_other = |known: &&Cluster| {
-            !self.shares_history(known)
-                && (self.is_foreign(known) || self.is_other_directory(known))
-        };
-        let expects_new_member = |known: &&Cluster| {
-            let mut listed = urls.iter().filter_map(|url| known.member_by_peer_url(url));
-            listed.any(|listed| listed.id != self.id && !listed.is_started())
-        };
-
-        let is_odd = self.is_sole_founder() || answers.iter().any(expects_new_member);
-        match answers.first() {
-            Some(known) if is_odd && answers.iter().all(is_other) => {
-                Err(Unwelcome::NotJoined { theirs: known.id() })
-            }
-            _ => Ok(()),
+        let Some(first) = answers.first() else { return Ok(()) };
+        let is_odd = self.is_sole_founder()
+            || answers.iter().any(|known| self.expects_new_member(known, urls));
+        if is_odd && answers.iter().all(|known| self.is_outside_of(known)) {
+            return Err(Unwelcome::NotJoined { theirs: first.id() });
         }
+        Ok(())
+    }
+
+    /// Whether this data directory is not of the cluster `known`.
+    fn is_outside_of(&self, known: &Cluster) -> bool {
+        if self.shares_history(known) {
+            return false;
+        }
+        self.is_foreign(known) || self.is_other_directory(known)
+    }
+
+    /// Whether `known` waits for another member at one of `urls`.
+    fn expects_new_member(&self, known: &Cluster, urls: &[String]) -> bool {
+        let mut listed = urls.iter().filter_map(|url| known.member_by_peer_url(url));
+        listed.any(|listed| listed.id != self.id && !listed.is_started())
     }
 }
 
@@ -298,14 +347,18 @@ pub fn has_run(known: &Cluster, id: u64) -> bool {
 fn is_founded_alone(recovered: &Recovered) -> bool {
     let base = cluster_id([recovered.id]);
     let highest = recovered.rises.in_log().lower(MAX_FOUNDING_LEVELS);
-    let is_founded_at =
-        |levels| Cluster::new(base).founded_at(levels).id() == recovered.cluster.id();
     (0..=highest.machine).any(|machine| {
-        (0..=highest.library).any(|library| is_founded_at(Levels::new(library, machine)))
+        (0..=highest.library)
+            .any(|library| id_at(base, Levels::new(library, machine)) == recovered.cluster.id())
     })
 }
 
 /// Whether `id` is that of the cluster `base` at higher founding levels.
 fn is_variant(id: u64, base: u64) -> bool {
-    FOUNDING_LEVELS.iter().any(|levels| Cluster::new(base).founded_at(*levels).id() == id)
+    FOUNDING_LEVELS.iter().any(|levels| id_at(base, *levels) == id)
+}
+
+/// The id of the cluster `base`, if it is founded at `levels`.
+fn id_at(base: u64, levels: Levels) -> u64 {
+    Cluster::new(base).founded_at(levels).id()
 }

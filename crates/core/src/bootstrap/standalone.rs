@@ -127,7 +127,6 @@ pub(super) fn rescue(
 
     let (mut recovered, entries) = examine(store, snapshots, &state, &metadata)?;
     let plan = plan(&recovered, &entries, rescue)?;
-
     check_own_data(&plan, &recovered, &state, applied)?;
 
     let mut entries: Vec<Entry> = plan.appended.iter().map(convert::planned_entry).collect();
@@ -135,7 +134,8 @@ pub(super) fn rescue(
     let mut hard_state = convert::hard_state(planned.term, planned.vote, planned.commit);
 
     let kept = plan.discarded.as_ref().map_or(u64::MAX, |span| span.first - 1);
-    let (levels, continued) = (recovered.rises.up_to(kept), recovered.ids.history_at(kept));
+    let levels = recovered.rises.up_to(kept);
+    let continued = recovered.ids.history_at(kept);
     let proof = RescueProof::after(recovered.rescue_proof.take(), metadata.id, continued);
     recovered.rescue_proof = Some(proof).filter(|proof| !proof.continued.is_empty());
 
@@ -146,8 +146,8 @@ pub(super) fn rescue(
     let filler = (entries.is_empty() && plan.discarded.is_some()).then(|| Payload::Empty.encode());
     if let Some(data) = new_history.or(filler) {
         hard_state.commit += 1;
-        let (index, term) = (hard_state.commit, hard_state.term);
-        entries.push(convert::entry(index, term, EntryType::EntryNormal, data));
+        let index = hard_state.commit;
+        entries.push(convert::entry(index, hard_state.term, EntryType::EntryNormal, data));
     }
 
     let metadata = Metadata {
@@ -166,24 +166,7 @@ pub(super) fn rescue(
         ..LogBatch::default()
     };
     write(metadata.id, store, &batch)?;
-
-    if let Some(LogSpan { first, last, conf_changes, .. }) = plan.discarded {
-        let count = last - first + 1;
-        log::warn!(
-            target: LOG_TARGET, member:% = format_args!("{:x}", plan.id), count, first, last, conf_changes;
-            "the rescue discards {count} entries, {first} to {last}, that are not known to be committed; \
-             {conf_changes} of them change members"
-        );
-    }
-    log::warn!(
-        target: LOG_TARGET,
-        "member {:x} continues alone as cluster {:x} (rescue {}) from index {}: {} other members are removed",
-        plan.id,
-        plan.cluster_id,
-        plan.epoch,
-        hard_state.commit,
-        plan.removed.len()
-    );
+    log_rescue(&plan, hard_state.commit);
 
     recovered.changes.append(&entries);
     recovered.rises.append(&entries); // keeps the level upgrades in the entries that remain (L7)
@@ -198,6 +181,26 @@ pub(super) fn rescue(
     recovered.committed_cluster = oarlock_membership::Cluster::new(plan.cluster_id);
     recovered.rescued = Some(plan);
     Ok(recovered)
+}
+
+fn log_rescue(plan: &StandalonePlan, commit: u64) {
+    if let Some(LogSpan { first, last, conf_changes, .. }) = plan.discarded {
+        let count = last - first + 1;
+        log::warn!(
+            target: LOG_TARGET, member:% = format_args!("{:x}", plan.id), count, first, last, conf_changes;
+            "the rescue discards {count} entries, {first} to {last}, that are not known to be committed; \
+             {conf_changes} of them change members"
+        );
+    }
+    log::warn!(
+        target: LOG_TARGET,
+        "member {:x} continues alone as cluster {:x} (rescue {}) from index {}: {} other members are removed",
+        plan.id,
+        plan.cluster_id,
+        plan.epoch,
+        commit,
+        plan.removed.len()
+    );
 }
 
 fn plan(
@@ -221,7 +224,7 @@ fn plan(
         },
     };
 
-    let plan = |epoch| {
+    let plan_for = |epoch| {
         let views = entries.iter().map(convert::entry_view);
         StandalonePlan::new(&survivor, views, rescue.tail, epoch, |cluster, entry| {
             if let Ok(Payload::Attributes { update, .. }) = Payload::decode_slice(entry.data) {
@@ -230,10 +233,10 @@ fn plan(
             }
         })
     };
-    let plan = match plan(recovered.rescue_epoch + 1) {
+    let plan = match plan_for(recovered.rescue_epoch + 1) {
         // The member joined the cluster after a rescue by another member. The log contains that rescue, but this
         // member's metadata does not.
-        Err(PlanError::NotNewer { newest, .. }) => plan(newest + 1),
+        Err(PlanError::NotNewer { newest, .. }) => plan_for(newest + 1),
         planned => planned,
     }?;
     Ok(if rescue.keep_cluster_id { plan.keep_cluster_id() } else { plan })
@@ -241,10 +244,8 @@ fn plan(
 
 /// This member, with everything that is known about it.
 fn own_member(recovered: &Recovered) -> Member {
-    let known = recovered.cluster.member(recovered.id);
-    let known =
-        known.or_else(|| recovered.contacts.iter().find(|member| member.id == recovered.id));
-    known.cloned().unwrap_or_else(|| Member { id: recovered.id, ..Member::default() })
+    let known = recovered.own_member().cloned();
+    known.unwrap_or_else(|| Member { id: recovered.id, ..Member::default() })
 }
 
 /// Checks the log, and returns the entries that a plan needs, without application data, which may be large.
@@ -255,13 +256,16 @@ fn examine(
     metadata: &Metadata,
 ) -> Result<(Recovered, Vec<Entry>), BootError> {
     let mut entries = Vec::new();
-    let mut on_entry = |mut entry: Entry| {
-        let normal = entry.get_entry_type() == EntryType::EntryNormal;
-        if normal && !matches!(Payload::decode_slice(&entry.data), Ok(Payload::Attributes { .. })) {
-            entry.data = convert::to_raft(Payload::Empty.encode());
-        }
-        entries.push(entry);
-    };
-    let recovered = recover(store, snapshots, state, metadata, &mut on_entry)?;
+    let recovered = recover(store, snapshots, state, metadata, &mut |entry| {
+        entries.push(without_application_data(entry));
+    })?;
     Ok((recovered, entries))
+}
+
+fn without_application_data(mut entry: Entry) -> Entry {
+    let is_normal = entry.get_entry_type() == EntryType::EntryNormal;
+    if is_normal && !matches!(Payload::decode_slice(&entry.data), Ok(Payload::Attributes { .. })) {
+        entry.data = convert::to_raft(Payload::Empty.encode());
+    }
+    entry
 }

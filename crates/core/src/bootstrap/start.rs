@@ -31,13 +31,10 @@ pub(super) fn found(
 
     let levels = cluster.levels();
     let metadata = first_metadata(id, cluster);
-    let mut entries: Vec<_> = cluster
-        .founding_entries()
-        .into_iter()
-        .map(|planned| convert::planned_entry(&planned))
-        .collect();
+    let mut entries: Vec<_> =
+        cluster.founding_entries().iter().map(convert::planned_entry).collect();
     let members = entries.len() as u64;
-    debug_assert!(entries.iter().all(|e| e.get_entry_type() == EntryType::EntryConfChange));
+    debug_assert!(entries.iter().all(|entry| entry.get_entry_type() == EntryType::EntryConfChange));
     if levels != Levels::ZERO {
         let data = Payload::Levels(levels).encode();
         entries.push(convert::entry(members + 1, 1, EntryType::EntryNormal, data));
@@ -117,11 +114,8 @@ pub(super) fn restart(
     metadata.incarnation += 1;
     recovered.incarnation = metadata.incarnation;
     // The sync also makes durable what was only in the page cache, before raft-rs relies on it (O20).
-    write(
-        metadata.id,
-        store,
-        &LogBatch { metadata: Some(metadata.encode_over(&state.metadata)), ..LogBatch::default() },
-    )?;
+    let record = metadata.encode_over(&state.metadata);
+    write(metadata.id, store, &LogBatch { metadata: Some(record), ..LogBatch::default() })?;
 
     log::info!(
         target: LOG_TARGET,
@@ -160,8 +154,10 @@ pub(super) fn recover(
         && head.cluster.id() != metadata.cluster_id
         && head.cluster.epoch() >= metadata.rescue_epoch
     {
-        let (log, snapshot) = (metadata.cluster_id, head.cluster.id());
-        return Err(BootError::ForeignSnapshot { log, snapshot });
+        return Err(BootError::ForeignSnapshot {
+            log: metadata.cluster_id,
+            snapshot: head.cluster.id(),
+        });
     }
 
     let is_bare = found.as_ref().is_some_and(|found| !found.has_content);
@@ -175,7 +171,7 @@ pub(super) fn recover(
     let mut summary = head.as_ref().and_then(SnapshotHead::summary).cloned().unwrap_or_default();
     let mut previous_term = mark.as_ref().map_or(0, |mark| mark.term);
     let mut library_entries = Vec::new();
-    let mut on_entry = |entry: Entry| {
+    let changes = check_log(reader.as_ref(), &bounds, &mut |entry| {
         if entry.index <= state.hard_state.commit && !is_command(&entry) {
             // A copy, because the data may share its buffer with many commands.
             let data = convert::to_raft(entry.data.to_vec().into());
@@ -186,8 +182,7 @@ pub(super) fn recover(
         ids.append(std::slice::from_ref(&entry));
         rises.append(std::slice::from_ref(&entry));
         on_entry(entry);
-    };
-    let changes = check_log(reader.as_ref(), &bounds, &mut on_entry)?;
+    })?;
 
     let mut hard_state = state.hard_state.clone();
     // Everything in a snapshot is committed, but the commit index may lag: it is not synced by itself.
@@ -306,7 +301,8 @@ pub(super) fn check_founders(id: u64, cluster: &Cluster) -> Result<(), BootError
     }
 
     let levels = cluster.levels();
-    if levels != Levels::ZERO && (levels.library == 0 || levels.library > levels::LIBRARY) {
+    let is_written = (1..=levels::LIBRARY).contains(&levels.library);
+    if levels != Levels::ZERO && !is_written {
         return Err(BootError::Founders("their library level is not one that this version writes"));
     }
     Ok(())

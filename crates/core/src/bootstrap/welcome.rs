@@ -13,21 +13,23 @@ pub fn check_birth(
     answers: &[Option<Cluster>],
 ) -> Result<(), Unwelcome> {
     let mut ours = answers.iter().flatten().filter(|known| known.id() == cluster_id);
-    match ours.any(|known| known.birth(id).is_some_and(|known| known != birth)) {
-        true => Err(Unwelcome::AlreadyBootstrapped { id }),
-        false => Ok(()),
+    if ours.any(|known| known.birth(id).is_some_and(|known| known != birth)) {
+        return Err(Unwelcome::AlreadyBootstrapped { id });
     }
+    Ok(())
 }
 
 /// Checks whether all other members have another limit of learners. Members that cannot read library level 4 report
 /// their limit only in these answers.
 pub fn check_max_learners(ours: u64, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
-    let other =
-        |known: &Option<Cluster>| Some(known.as_ref()?.max_learners()).filter(|max| *max != ours);
-    match answers.iter().map(other).collect::<Option<Vec<_>>>().as_deref() {
-        Some(&[theirs, ..]) => Err(Unwelcome::MaxLearners { ours, theirs }),
-        _ => Ok(()),
+    let Some(Some(first)) = answers.first() else { return Ok(()) };
+    let all_differ = answers
+        .iter()
+        .all(|answer| answer.as_ref().is_some_and(|known| known.max_learners() != ours));
+    if all_differ {
+        return Err(Unwelcome::MaxLearners { ours, theirs: first.max_learners() });
     }
+    Ok(())
 }
 
 /// The identity with which a member runs: its cluster, its id and its peer URLs.
@@ -70,9 +72,9 @@ pub fn check_welcome(own: Place<'_>, answers: &[Option<Cluster>]) -> Result<(), 
     check_peer_urls(own, answers)?;
 
     // Members of this cluster may be among those that did not answer.
-    let is_stranger =
-        |known: &Option<Cluster>| known.as_ref().is_some_and(|it| it.id() != cluster_id);
-    if !answers.is_empty() && answers.iter().all(is_stranger) {
+    let are_strangers =
+        answers.iter().all(|answer| answer.as_ref().is_some_and(|known| known.id() != cluster_id));
+    if !answers.is_empty() && are_strangers {
         return Err(Unwelcome::Strangers { ours: cluster_id });
     }
     Ok(())

@@ -36,8 +36,13 @@ impl Core {
 
     /// Whether a member has answered this leader within the last election timeout or two.
     pub(super) fn is_active(&self, id: u64) -> bool {
-        let now = self.raw.raft.prs().get(id).is_some_and(|pr| pr.recent_active);
-        now || self.has_led_for_a_timeout() && self.activity.active.contains(&id)
+        let progress = self.raw.raft.prs().get(id);
+        progress.is_some_and(|progress| progress.recent_active) || self.was_active(id)
+    }
+
+    /// Whether a member was active just before this leader's last check-quorum.
+    fn was_active(&self, id: u64) -> bool {
+        self.has_led_for_a_timeout() && self.activity.active.contains(&id)
     }
 
     /// Whether a member is known to have been silent for an election timeout. A new leader cannot tell such a member

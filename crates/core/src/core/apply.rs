@@ -64,13 +64,15 @@ impl ApplyCursor {
 
     /// A snapshot replaces everything up to `index`.
     pub(super) fn install(&mut self, index: u64) {
-        (self.handed, self.committed) = (index, index);
+        self.handed = index;
+        self.committed = index;
         self.next = Next::Unread;
     }
 
     /// The entries to be handed over next, if there are any and they need not be held back.
     fn due(&self) -> Option<Range<u64>> {
-        let range = self.handed + 1..self.committed.min(self.limit.unwrap_or(u64::MAX)) + 1;
+        let last = self.committed.min(self.limit.unwrap_or(u64::MAX));
+        let range = self.handed + 1..last + 1;
         (!self.hold && !range.is_empty()).then_some(range)
     }
 
@@ -128,7 +130,8 @@ impl Core {
     }
 
     fn take_due_entries(&mut self) -> Vec<Entry> {
-        let (replicated, max_bytes) = (self.replicated(), self.max_apply_bytes);
+        let replicated = self.replicated();
+        let max_bytes = self.max_apply_bytes;
         let view = self.raw.mut_store();
         let entries = self.pipeline.apply_cursor.take(|due| view.take(due, max_bytes, replicated));
         if entries.is_empty() {
@@ -144,8 +147,8 @@ impl Core {
     /// The fetch for the next batch, if the batch needs one and none is in flight.
     pub(super) fn fetch_to_apply(&mut self) -> Option<Fetch> {
         let apply_cursor = &mut self.pipeline.apply_cursor;
-        let due = apply_cursor.due().filter(|_| matches!(apply_cursor.next, Next::Unread))?;
-        if self.removed {
+        let due = apply_cursor.due()?;
+        if self.removed || !matches!(apply_cursor.next, Next::Unread) {
             return None;
         }
 
@@ -200,8 +203,10 @@ impl Core {
     /// The index up to which this member need not send entries any more.
     fn replicated(&self) -> u64 {
         let raft = &self.raw.raft;
-        let followers = raft.prs().iter().filter(|_| raft.state == StateRole::Leader);
-        followers.map(|(_, progress)| progress.matched).fold(u64::MAX, u64::min)
+        if raft.state != StateRole::Leader {
+            return u64::MAX;
+        }
+        raft.prs().iter().map(|(_, progress)| progress.matched).fold(u64::MAX, u64::min)
     }
 }
 

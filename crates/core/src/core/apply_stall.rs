@@ -24,6 +24,11 @@ impl ApplyStall {
     pub(super) const fn is_stalled(&self) -> bool {
         self.handed.is_some()
     }
+
+    /// Whether the follower `id` has reported that it has applied the entry at `needed`.
+    fn has_applied(&self, id: u64, needed: u64) -> bool {
+        self.followers.get(&id).is_some_and(|applied| *applied >= needed)
+    }
 }
 
 impl Core {
@@ -58,7 +63,7 @@ impl Core {
     pub(super) fn tick_apply_stall(&mut self) {
         let leads = self.leads_in().is_some();
         self.apply_stall.followers.retain(|id, _| leads && self.configuration.contains(*id));
-        let ApplyStall { handed: Some(handed), followers } = &self.apply_stall else { return };
+        let Some(handed) = self.apply_stall.handed else { return };
 
         // This member does not vote until it has applied a committed change (O7), and a successor may need its vote. So
         // it stays the leader for as long as it appends proposals. With `learners_trail_leader`, it appends none (H13).
@@ -67,11 +72,14 @@ impl Core {
             return;
         }
 
-        let needed = (*handed).max(self.applied + 1);
-        let is_further = |id| followers.get(&id).is_some_and(|applied| *applied >= needed);
+        let needed = handed.max(self.applied + 1);
         // No proposal is appended during a transfer, so a voter that did not take over is not asked again at once.
-        let to = self.successor_among(|id| is_further(id) && !self.priorities.was_offered(id));
-        if let Some(to) = to.filter(|_| !self.is_transferring()) {
+        let successor = self.successor_among(|id| {
+            self.apply_stall.has_applied(id, needed) && !self.priorities.was_offered(id)
+        });
+        if let Some(to) = successor
+            && !self.is_transferring()
+        {
             self.begin_transfer(to);
         }
     }

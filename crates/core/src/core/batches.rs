@@ -17,8 +17,9 @@ const MIN_MOVED: usize = 3;
 /// raft-rs computes the encoded size of each entry for each follower, to keep a message within its limit. It need not,
 /// if the messages can only hold this batch, and the batch is within the limit by a generous estimate.
 pub(super) fn propose<S: Storage>(raft: &mut Raft<S>, entries: Vec<Entry>) -> raft::Result<()> {
-    let (first, limit) = (raft.raft_log.last_index() + 1, raft.max_msg_size);
-    let sends_earlier_entries = (raft.prs().iter()).any(|(id, progress)| {
+    let first = raft.raft_log.last_index() + 1;
+    let limit = raft.max_msg_size;
+    let sends_earlier_entries = raft.prs().iter().any(|(id, progress)| {
         *id != raft.id && progress.next_idx != first && !progress.is_paused()
     });
     if !sends_earlier_entries && entries.iter().map(entry_bytes).sum::<u64>() <= limit {

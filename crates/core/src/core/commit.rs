@@ -66,8 +66,10 @@ impl Core {
 
     /// The highest commit index that may leave this node, while the commit of a conf change is not durable.
     fn commit_limit(&self) -> Option<u64> {
-        let unwritten = || self.has_committed_change().then_some(self.pipeline.commit);
-        self.pipeline.apply_cursor.limit.or_else(unwritten)
+        if let Some(limit) = self.pipeline.apply_cursor.limit {
+            return Some(limit);
+        }
+        self.has_committed_change().then_some(self.pipeline.commit)
     }
 
     /// Keeps the commit of a conf change out of a leader's `early` messages until it is durable. Appends and heartbeats
@@ -89,7 +91,8 @@ impl Core {
     /// The follower's log is the leader's up to `matched`, which is 0 on a member that does not lead.
     pub(super) fn adopt_commit(&mut self, follower: u64) {
         let raft = &self.raw.raft;
-        let known = raft.prs().get(follower).map_or(0, |it| it.committed_index.min(it.matched));
+        let progress = raft.prs().get(follower);
+        let known = progress.map_or(0, |progress| progress.committed_index.min(progress.matched));
         if self.raw.store().last_change(raft.raft_log.committed + 1..known + 1).is_some() {
             self.raw.raft.raft_log.commit_to(known);
         }
@@ -114,9 +117,12 @@ impl Core {
     #[doc(hidden)]
     pub fn handle_committed(&mut self, index: u64, term: u64) {
         // Beyond the log, raft-rs reports term 0.
-        let is_new =
-            self.is_driven() && term > 0 && self.raw.raft.raft_log.maybe_commit(index, term);
+        if !self.is_driven() || term == 0 {
+            return;
+        }
+
         let raft = &mut self.raw.raft;
+        let is_new = raft.raft_log.maybe_commit(index, term);
         if is_new && raft.leader_id == INVALID_ID {
             raft.become_follower(raft.term, INVALID_ID);
         }
@@ -144,12 +150,16 @@ impl Core {
 
     /// With `learners_trail_leader`, caps the commit index in a leader's messages to learners at its applied index.
     pub(super) fn limit_learners(&self, messages: &mut [Message]) {
-        let is_limited = |it: &&mut Message| {
-            matches!(it.get_msg_type(), MessageType::MsgAppend | MessageType::MsgHeartbeat)
-                && self.configuration.learners().contains(&it.to)
-        };
-        if self.learners_trail_leader {
-            for message in messages.iter_mut().filter(is_limited) {
+        if !self.learners_trail_leader {
+            return;
+        }
+
+        for message in messages {
+            let carries_commit = matches!(
+                message.get_msg_type(),
+                MessageType::MsgAppend | MessageType::MsgHeartbeat
+            );
+            if carries_commit && self.configuration.learners().contains(&message.to) {
                 message.commit = message.commit.min(self.applied);
             }
         }
@@ -162,14 +172,17 @@ impl Core {
         let is_taken = self.learners_trail_leader
             && answer.get_msg_type() == MessageType::MsgReadIndexResp
             && !raft.promotable();
+        if !is_taken {
+            return false;
+        }
+
         if let [request] = answer.get_entries()
-            && is_taken
             && answer.term == raft.term
         {
-            raft.read_states
-                .push(ReadState { index: answer.index, request_ctx: request.data.to_vec() });
+            let request_ctx = request.data.to_vec();
+            raft.read_states.push(ReadState { index: answer.index, request_ctx });
         }
-        is_taken
+        true
     }
 
     /// Tells the followers a new commit index, except those that get it with an append of this Ready (O35). raft-rs
@@ -188,13 +201,9 @@ impl Core {
 
         self.pace(); // flow control first counts the append messages that new proposals have caused
         let raft = &mut self.raw.raft;
-        let is_told = |id: u64| {
-            let mut appends =
-                raft.msgs.iter().filter(|it| it.get_msg_type() == MessageType::MsgAppend);
-            id == raft.id || appends.any(|append| append.to == id && append.commit >= committed)
-        };
+        let ids = raft.prs().iter().map(|(id, _)| *id);
         let mut untold: Vec<u64> =
-            raft.prs().iter().map(|(id, _)| *id).filter(|id| !is_told(*id)).collect();
+            ids.filter(|id| *id != raft.id && !is_told(&raft.msgs, *id, committed)).collect();
         untold.sort_unstable();
         for id in untold {
             raft.send_append(id);
@@ -209,7 +218,8 @@ impl Core {
     /// entries, so the report can wait for the followers' answers.
     #[must_use]
     pub fn awaits_own_write(&self) -> bool {
-        let (raft, durable) = (&self.raw.raft, self.pipeline.durable_index());
+        let raft = &self.raw.raft;
+        let durable = self.pipeline.durable_index();
         raft.state != StateRole::Leader
             || self.pipeline.apply_cursor.limit.is_some()
             || raft.prs().iter().any(|(_, progress)| progress.matched > durable)
@@ -231,18 +241,25 @@ impl Core {
     pub fn late_ack_index(&self) -> Option<u64> {
         let raft = &self.raw.raft;
         let committed = raft.raft_log.committed;
-        let has_all = |(id, progress): (&u64, &Progress)| {
-            *id == raft.id
-                || progress.state == ProgressState::Replicate
-                    && progress.next_idx > committed
-                    && !progress.is_paused()
-        };
+        let mut followers = raft.prs().iter().filter(|(id, _)| **id != raft.id);
         let is_settled = raft.state == StateRole::Leader
             && committed == raft.raft_log.last_index()
             && raft.lead_transferee.is_none()
             && self.proposals.caught_up.is_empty()
             && raft.pending_conf_index <= self.applied
-            && raft.prs().iter().all(has_all);
+            && followers.all(|(_, progress)| was_sent_all(progress, committed));
         is_settled.then_some(committed)
     }
+}
+
+/// Whether one of the `outgoing` appends tells the follower `id` of the commit index `committed`.
+fn is_told(outgoing: &[Message], id: u64, committed: u64) -> bool {
+    let mut appends =
+        outgoing.iter().filter(|message| message.get_msg_type() == MessageType::MsgAppend);
+    appends.any(|append| append.to == id && append.commit >= committed)
+}
+
+/// Whether a follower replicates freely, and was sent all entries up to `last`.
+fn was_sent_all(progress: &Progress, last: u64) -> bool {
+    progress.state == ProgressState::Replicate && progress.next_idx > last && !progress.is_paused()
 }

@@ -34,16 +34,18 @@ impl Core {
     /// none of them can take over, or if a transfer for it has failed.
     pub(super) fn hand_over_before(&mut self, change: Queued, successors: &BTreeSet<u64>) {
         let attempt = Some((change.forward.id, self.raw.raft.term));
-        let stays = |id| successors.contains(&id);
-        let untried = self.successor_among(|id| stays(id) && !self.priorities.was_offered(id));
-        let successor = untried.or_else(|| self.successor_among(stays));
-        match successor.filter(|_| self.proposals.transfer_for != attempt) {
-            Some(to) => {
-                self.proposals.transfer_for = attempt;
-                self.proposals.changes.push_front(change);
-                self.begin_transfer(to);
-            }
-            None => self.refuse(&change, ProposeError::Busy(Busy::NoSuccessor)),
+        let untried =
+            self.successor_among(|id| successors.contains(&id) && !self.priorities.was_offered(id));
+        let successor = untried.or_else(|| self.successor_among(|id| successors.contains(&id)));
+
+        if let Some(to) = successor
+            && self.proposals.transfer_for != attempt
+        {
+            self.proposals.transfer_for = attempt;
+            self.proposals.changes.push_front(change);
+            self.begin_transfer(to);
+        } else {
+            self.refuse(&change, ProposeError::Busy(Busy::NoSuccessor));
         }
     }
 

@@ -51,10 +51,12 @@ impl Core {
     /// `None` once enough time has passed to try this member as a leader again.
     pub fn handle_slow_disk(&mut self, faster: Option<u64>) {
         self.stall.is_slow = faster.is_some();
-        let priorities = &self.priorities;
-        let is_fit =
-            |id| faster == Some(id) && priorities.can_lead(id) && !priorities.was_offered(id);
-        if let Some(to) = self.successor_among(is_fit).filter(|_| !self.is_transferring()) {
+
+        let successor =
+            self.successor_among(|id| faster == Some(id) && self.priorities.may_succeed(id));
+        if let Some(to) = successor
+            && !self.is_transferring()
+        {
             self.begin_transfer(to);
         }
     }
@@ -79,7 +81,10 @@ impl Core {
     /// The highest index that another voter has acknowledged; `None` unless this node leads other voters.
     #[must_use]
     pub fn best_matched(&self) -> Option<u64> {
-        let raft = Some(&self.raw.raft).filter(|raft| raft.state == StateRole::Leader)?;
+        let raft = &self.raw.raft;
+        if raft.state != StateRole::Leader {
+            return None;
+        }
         let others = self.configuration.voters().iter().filter(|id| **id != raft.id);
         others.filter_map(|id| Some(raft.prs().get(*id)?.matched)).max()
     }

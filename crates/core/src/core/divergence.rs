@@ -63,9 +63,11 @@ impl Core {
     #[doc(hidden)]
     pub fn compare_logs(&mut self, recovered: &Recovered) {
         let mut own = recovered.summary.clone();
-        (own.id, own.commit) = (self.nonce % ID_LIMIT, self.pipeline.commit);
-        let (peers, disputes) = (BTreeMap::new(), BTreeMap::new());
-        self.summaries = Some(Box::new(Summaries { own, peers, peer_commit: 0, disputes }));
+        own.id = self.nonce % ID_LIMIT;
+        own.commit = self.pipeline.commit;
+        let summaries =
+            Summaries { own, peers: BTreeMap::new(), peer_commit: 0, disputes: BTreeMap::new() };
+        self.summaries = Some(Box::new(summaries));
     }
 
     /// The summary for this node's hellos.
@@ -94,11 +96,15 @@ impl Core {
                     return; // handshakes run in parallel
                 }
             }
-            _ => drop(disputes.remove(&peer)),
+            _ => {
+                disputes.remove(&peer);
+            }
         }
 
         peers.retain(|id, _| *id != peer && !self.removed_members.contains(id));
-        if let Some((summary, history)) = summary.zip(hello.history).filter(|_| hello.is_settled) {
+        if hello.is_settled
+            && let Some((summary, history)) = summary.zip(hello.history)
+        {
             peers.insert(peer, PeerLog { summary, history, term });
         }
 
@@ -117,18 +123,19 @@ impl Core {
         let Some(Summaries { own, peer_commit, .. }) = self.summaries.as_deref_mut() else {
             return Ok(());
         };
-        let (id, commit) = (own.id, own.commit);
+        let id_before = own.id;
+        let commit_before = own.commit;
 
         if let Some(restore) = restore {
             let head = SnapshotHead::parse_announcement(restore.head.clone()).ok();
             *own = head.and_then(|(head, _)| head.summary().cloned()).unwrap_or_default();
-            own.id = id + 1;
+            own.id = id_before + 1;
         }
 
         if let Some(first) = entries.first() {
             if first.index <= own.last_named() {
                 own.truncate(first.index);
-                own.id = id + 1;
+                own.id = id_before + 1;
             }
             let previous_term = match own.last_term() {
                 Some(term) => term,
@@ -139,7 +146,8 @@ impl Core {
 
         own.commit = self.pipeline.commit;
         // Beyond all indexes that the summaries name, a commit cannot change the result.
-        if has_new_role || own.id != id || commit < own.last_named().max(*peer_commit) {
+        let may_matter = commit_before < own.last_named().max(*peer_commit);
+        if has_new_role || own.id != id_before || may_matter {
             self.find_disputes();
         }
         Ok(())
@@ -165,7 +173,8 @@ impl Core {
                 && (is_ahead || own.conflicts_with(&peer.summary))
             {
                 let dispute = disputes.entry(*id).or_default();
-                (dispute.led_term, dispute.followers) = (led_term, BTreeSet::new());
+                dispute.led_term = led_term;
+                dispute.followers = BTreeSet::new();
             } else {
                 disputes.remove(id);
             }
@@ -180,16 +189,23 @@ impl Core {
     /// contradicts. Nothing is committed without a sole voter, so it then runs on an older copy of its data.
     fn is_outdated_sole_voter(&self) -> bool {
         let Some(Summaries { own, peers, .. }) = self.summaries.as_deref() else { return false };
-        let log = &self.raw.raft.raft_log;
-        let shows_more = |peer: &PeerLog| {
-            let mut common = own.clone();
-            common.commit = own.commit.min(peer.summary.commit);
-            self.history().settled() == Some(peer.history)
-                && (peer.summary.commit > log.last_index() || common.conflicts_with(&peer.summary))
-        };
+        let last_index = self.raw.raft.raft_log.last_index();
         self.is_sole_voter()
-            && self.raw.store().last_change(self.applied + 1..log.last_index() + 1).is_none()
-            && peers.values().any(shows_more)
+            && self.raw.store().last_change(self.applied + 1..last_index + 1).is_none()
+            && peers.values().any(|peer| self.has_committed_more(peer, own))
+    }
+
+    /// Whether a peer of the same history has committed entries that this log, summarized by `own`, lacks or
+    /// contradicts.
+    fn has_committed_more(&self, peer: &PeerLog, own: &LogSummary) -> bool {
+        if self.history().settled() != Some(peer.history) {
+            return false;
+        }
+
+        let mut common = own.clone();
+        common.commit = own.commit.min(peer.summary.commit);
+        peer.summary.commit > self.raw.raft.raft_log.last_index()
+            || common.conflicts_with(&peer.summary)
     }
 
     pub(super) fn is_disputed(&self, peer: u64) -> bool {
@@ -235,10 +251,15 @@ impl Core {
             let has_majority = raft.state == StateRole::Leader
                 && dispute.led_term == Some(raft.term)
                 && raft.prs().has_quorum(&followers.copied().chain([raft.id]).collect());
-            let Some(peer) = peers.get(id).filter(|_| has_majority) else { continue };
+            if !has_majority {
+                continue;
+            }
+
+            let Some(peer) = peers.get(id) else { continue };
             for message in &mut *messages {
                 if message.to == *id && message.get_msg_type() == MessageType::MsgHeartbeat {
-                    (message.reject, message.index) = (true, peer.summary.id);
+                    message.reject = true;
+                    message.index = peer.summary.id;
                     message.log_term = u64::from(self.is_sole_voter());
                 }
             }
@@ -255,9 +276,8 @@ impl Core {
     }
 
     pub(super) fn tick_disputes(&mut self) {
-        for dispute in
-            self.summaries.iter_mut().flat_map(|summaries| summaries.disputes.values_mut())
-        {
+        let Some(summaries) = &mut self.summaries else { return };
+        for dispute in summaries.disputes.values_mut() {
             if let Some(ticks) = &mut dispute.refused_ticks {
                 *ticks = ticks.saturating_add(1);
             }

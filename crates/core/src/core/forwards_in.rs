@@ -39,10 +39,11 @@ impl SeenForwards {
 
     fn get(&self, forward: &Forward) -> Option<&Option<ForwardReply>> {
         let Some((term, reply)) = self.answers.get(&forward.id) else {
-            let mut runs = self.runs.iter();
-            return runs
-                .any(|(term, ids)| *term == forward.term && ids.contains(&forward.id))
-                .then_some(&None);
+            let is_in_run = self
+                .runs
+                .iter()
+                .any(|(term, ids)| *term == forward.term && ids.contains(&forward.id));
+            return is_in_run.then_some(&None);
         };
         (*term == forward.term).then_some(reply)
     }
@@ -51,24 +52,31 @@ impl SeenForwards {
     /// its outcome. If the id were forgotten, the duplicate could be refused, and the caller would wrongly be told that
     /// the proposal had no effect (O29).
     pub(super) fn condense(&mut self) {
-        if std::mem::replace(&mut self.is_condensed, true) {
+        if self.is_condensed {
             return;
         }
+        self.is_condensed = true;
 
         for (id, (term, reply)) in std::mem::take(&mut self.answers) {
-            if !matches!(reply, Some(ForwardReply::Accepted { .. })) {
+            if matches!(reply, Some(ForwardReply::Accepted { .. })) {
+                self.add_to_runs(id, term);
+            } else {
                 self.answers.insert(id, (term, reply));
-                continue;
             }
-            let previous = ProposalId { sequence: id.sequence.saturating_sub(1), ..id };
-            let run = self.runs.iter().rposition(|(of, ids)| (*of, *ids.end()) == (term, previous));
-            let first = run.and_then(|at| self.runs.remove(at)).map_or(id, |(_, ids)| *ids.start());
-            self.runs.push_back((term, first..=id));
-            self.runs.drain(..self.runs.len().saturating_sub(MAX_RUNS));
         }
 
         self.order.retain(|id| self.answers.contains_key(id));
         self.order.shrink_to_fit();
+    }
+
+    /// Extends the run that ends just before `id`, or begins a run. Either becomes the newest.
+    fn add_to_runs(&mut self, id: ProposalId, term: u64) {
+        let previous = ProposalId { sequence: id.sequence.saturating_sub(1), ..id };
+        let run = self.runs.iter().rposition(|(of, ids)| (*of, *ids.end()) == (term, previous));
+        let first = run.and_then(|at| self.runs.remove(at)).map_or(id, |(_, ids)| *ids.start());
+
+        self.runs.push_back((term, first..=id));
+        self.runs.drain(..self.runs.len().saturating_sub(MAX_RUNS));
     }
 
     /// Remembers a proposal that was forwarded for `term`, and its answer if it has one.
@@ -102,24 +110,19 @@ impl Core {
 
         let queued = Queued { from, bound: true, forward };
         let checked = self.forward_refusal(&queued);
-        let refusal = checked.and_then(|()| self.reserve_for_transfer(&queued.forward)).err();
-        let refused = match refusal {
-            Some(reason) => Some((queued, reason)),
-            None => {
-                self.proposals.remember(&queued.forward, None);
-                self.proposals.has_bound = true;
-                let full = ProposeError::Busy(Busy::Requests);
-                self.proposals.queue(queued).err().map(|queued| (queued, full))
-            }
-        };
-        if let Some((queued, error)) = refused {
-            self.refuse(&queued, error);
+        if let Err(error) = checked.and_then(|()| self.reserve_for_transfer(&queued.forward)) {
+            return self.refuse(&queued, error);
+        }
+
+        self.proposals.remember(&queued.forward, None);
+        self.proposals.has_bound = true;
+        if let Err(queued) = self.proposals.queue(queued) {
+            self.refuse(&queued, ProposeError::Busy(Busy::Requests));
         }
     }
 
     fn forward_refusal(&self, queued: &Queued) -> Result<(), ProposeError> {
         let Queued { from, forward, .. } = queued;
-        let invalid = || ProposeError::NotMember;
         self.is_for_this_term(queued)?; // first, because other refusals are remembered for the term
         match self.may_append() {
             // A refusal would be final for this term, so the proposal waits for the end of the transfer (O53).
@@ -135,18 +138,10 @@ impl Core {
             return Err(ProposeError::TooLarge { bytes: forward.data.len(), max });
         }
 
-        let proposed = match forward.kind.entry_type() {
-            EntryType::EntryNormal => Payload::decode(&forward.data).map_err(|_| invalid())?.id(),
-            EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
-                let entry = entry_of(forward);
-                let change =
-                    ChangeEntry::read(&convert::entry_view(&entry)).map_err(|_| invalid())?;
-                // A change with a rescue epoch is not checked when applied: only a rescue may write it, into its own
-                // log.
-                change.filter(|change| change.rescue.is_none()).ok_or_else(invalid)?.proposal
-            }
-        };
-        if proposed == Some(forward.id) { Ok(()) } else { Err(invalid()) }
+        if id_in_data(forward) != Some(forward.id) {
+            return Err(ProposeError::NotMember);
+        }
+        Ok(())
     }
 
     /// Checks the term of a proposal that is bound to one. Such a proposal is appended in that term or never.
@@ -161,16 +156,16 @@ impl Core {
 
     /// The leader's answer to a forwarded proposal.
     pub fn handle_forward_reply(&mut self, from: u64, reply: &ForwardReply) {
-        let p = &mut self.proposals;
-        let Some(sent) = p.forwarded.answered(from, reply) else { return };
+        let proposals = &mut self.proposals;
+        let Some(sent) = proposals.forwarded.answered(from, reply) else { return };
 
         match *reply {
             ForwardReply::Refused { reason: ForwardRefusal::NotLeader { .. }, .. } => {
-                p.deposed = (from, sent.forward.term);
+                proposals.deposed = (from, sent.forward.term);
                 if sent.repeated {
-                    p.forwarded.keep(sent); // an earlier copy may have been appended
+                    proposals.forwarded.keep(sent); // an earlier copy may have been appended
                 } else {
-                    p.queue_again([Queued::free(sent.forward)]);
+                    proposals.queue_again([Queued::free(sent.forward)]);
                 }
             }
             // The entry may be in a snapshot that is being installed. `positions_lost` then answers the caller.
@@ -178,7 +173,7 @@ impl Core {
                 if index > self.pipeline.apply_cursor.handed()
                     || self.pipeline.installing.is_some() =>
             {
-                p.positions.insert(ProposalPosition {
+                proposals.positions.insert(ProposalPosition {
                     index,
                     term,
                     bound: false,
@@ -196,6 +191,21 @@ impl Core {
             }
         }
     }
+}
+
+/// The proposal id in the data of a forward; `None` if the data has none, or must not be appended.
+fn id_in_data(forward: &Forward) -> Option<ProposalId> {
+    if forward.kind.entry_type() == EntryType::EntryNormal {
+        return Payload::decode(&forward.data).ok()?.id();
+    }
+
+    let entry = entry_of(forward);
+    let change = ChangeEntry::read(&convert::entry_view(&entry)).ok()??;
+    // A change with a rescue epoch is not checked when applied: only a rescue may write it, into its own log.
+    if change.rescue.is_some() {
+        return None;
+    }
+    change.proposal
 }
 
 /// The refusal to send to the member that forwarded the proposal.

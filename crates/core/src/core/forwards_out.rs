@@ -134,9 +134,15 @@ impl Forwarded {
 
     /// A forward is sent to the leader for the first time.
     pub(super) fn send(&mut self, forward: Forward, clock: Duration) {
-        let (id, leader, first_sent) = (forward.id, self.asked.0, self.now);
+        let id = forward.id;
         self.await_answer(&forward, clock);
-        let sent = PendingForward { leader, forward, repeated: false, awaited: true, first_sent };
+        let sent = PendingForward {
+            leader: self.asked.0,
+            forward,
+            repeated: false,
+            awaited: true,
+            first_sent: self.now,
+        };
         self.sent.insert(id, sent);
     }
 
@@ -144,7 +150,8 @@ impl Forwarded {
     pub(super) fn send_again(&mut self, clock: Duration) -> Option<Forward> {
         while let Some(id) = self.overdue.pop_front() {
             if let Some(sent) = self.sent.get_mut(&id) {
-                (sent.repeated, sent.awaited) = (true, true);
+                sent.repeated = true;
+                sent.awaited = true;
                 let forward = sent.forward.clone();
                 self.await_answer(&forward, clock);
                 return Some(forward);
@@ -159,18 +166,23 @@ impl Forwarded {
             self.timeout.note_idle(idle.max(clock.saturating_sub(self.busy_at_clock)));
         }
 
-        (self.busy_at, self.busy_at_clock) = (self.now, clock);
+        self.note_busy(clock);
         self.awaited.push_back((self.now, forward.id));
         self.copies += 1;
         self.unanswered += 1;
         self.unanswered_bytes += forward.data.len();
     }
 
+    fn note_busy(&mut self, clock: Duration) {
+        self.busy_at = self.now;
+        self.busy_at_clock = clock;
+    }
+
     /// Called for each tick. A forward whose timeout has passed is presumed lost.
     pub(super) fn tick(&mut self, clock: Duration) {
         self.now = self.now.saturating_add(self.tick);
         if self.unanswered > 0 {
-            (self.busy_at, self.busy_at_clock) = (self.now, clock);
+            self.note_busy(clock);
         }
 
         let timeout = self.timeout.extended_by(self.transmission_time());
@@ -264,13 +276,9 @@ impl Forwarded {
 
     /// Removes and returns the forwards for which `over` is true.
     pub(super) fn extract(&mut self, mut over: impl FnMut(&Forward) -> bool) -> Vec<Forward> {
-        let ids: Vec<ProposalId> = self
-            .sent
-            .values()
-            .map(|sent| &sent.forward)
-            .filter(|f| over(f))
-            .map(|f| f.id)
-            .collect();
+        let forwards = self.sent.values().map(|sent| &sent.forward);
+        let ids: Vec<ProposalId> =
+            forwards.filter(|forward| over(forward)).map(|forward| forward.id).collect();
         ids.into_iter().filter_map(|id| self.remove(id)).map(|sent| sent.forward).collect()
     }
 }

@@ -30,7 +30,8 @@ impl FullDisk {
     }
 
     fn is_let_through(&self, payload: Option<Payload>) -> bool {
-        matches!((payload, self.frees_space), (Some(Payload::Application { data, .. }), Some(frees)) if frees(&data))
+        let Some(Payload::Application { data, .. }) = payload else { return false };
+        self.frees_space.is_some_and(|frees_space| frees_space(&data))
     }
 
     fn refuses(&self, queued: &Queued) -> bool {
@@ -48,12 +49,13 @@ impl FullDisk {
 
     /// Whether to drop an append, which the leader repeats.
     pub(super) fn sheds(&self, append: &Message) -> bool {
-        let needs_space = |entry: &Entry| {
-            entry.get_entry_type() == EntryType::EntryNormal
-                && !entry.data.is_empty()
-                && !self.is_let_through(Payload::of(entry).ok())
-        };
-        self.space == Space::Exhausted && append.entries.iter().any(needs_space)
+        self.space == Space::Exhausted && append.entries.iter().any(|entry| self.needs_space(entry))
+    }
+
+    fn needs_space(&self, entry: &Entry) -> bool {
+        entry.get_entry_type() == EntryType::EntryNormal
+            && !entry.data.is_empty()
+            && !self.is_let_through(Payload::of(entry).ok())
     }
 
     pub(super) fn note_answer(&mut self, message: &Message) {
@@ -72,7 +74,8 @@ impl Core {
     pub fn check_space(&mut self) -> Option<bool> {
         let was_full = self.full_disk.is_full();
         self.full_disk.space = self.raw.store().space();
-        Some(self.full_disk.is_full()).filter(|is_full| *is_full != was_full)
+        let is_full = self.full_disk.is_full();
+        (is_full != was_full).then_some(is_full)
     }
 
     /// Refuses the waiting commands if the disk is nearly full. A follower does so too, because it could not store and
@@ -86,7 +89,8 @@ impl Core {
         let is_leaving = self.is_transferring() || self.leads_in().is_none();
         let (commands, others): (Vec<_>, Vec<_>) =
             self.proposals.waiting.drain(..).partition(|queued| {
-                (queued.from == 0 || !is_leaving) && self.full_disk.refuses(queued)
+                let is_returned = is_leaving && queued.from != 0;
+                !is_returned && self.full_disk.refuses(queued)
             });
         self.proposals.waiting.extend(others);
 
@@ -105,10 +109,12 @@ impl Core {
             return state.answered.clear();
         }
 
-        let (answered, priorities) = (&self.full_disk.answered, &self.priorities);
-        let has_room =
-            |id| answered.contains(&id) && priorities.can_lead(id) && !priorities.was_offered(id);
-        if let Some(to) = self.successor_among(has_room).filter(|_| !self.is_transferring()) {
+        let answered = &self.full_disk.answered;
+        let successor =
+            self.successor_among(|id| answered.contains(&id) && self.priorities.may_succeed(id));
+        if let Some(to) = successor
+            && !self.is_transferring()
+        {
             self.begin_transfer(to);
         }
     }

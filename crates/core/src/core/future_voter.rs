@@ -32,7 +32,8 @@ impl Core {
     }
 
     pub(super) fn tick_future_voter(&mut self) {
-        let (raft, state) = (&self.raw.raft, &mut self.future_voter);
+        let raft = &self.raw.raft;
+        let state = &mut self.future_voter;
         state.pause = state.pause.saturating_sub(1);
         state.has_caught_up = false;
         if !self.cluster.awaits_promotion(raft.id) || raft.leader_id == 0 {
@@ -53,7 +54,8 @@ impl Core {
     /// each tick. `next_id` is called only if there is a proposal.
     pub fn propose_awaited_promotion(&mut self, next_id: impl FnOnce() -> ProposalId) {
         let state = &mut self.future_voter;
-        if !std::mem::take(&mut state.has_caught_up) || state.pause > 0 {
+        let has_caught_up = std::mem::take(&mut state.has_caught_up);
+        if !has_caught_up || state.pause > 0 {
             return;
         }
 

@@ -24,6 +24,7 @@ use oarlock_wire::{Refused, history};
 use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
+use crate::effects::is_acknowledgement;
 use crate::log_view::HistoryState;
 
 impl Core {
@@ -72,12 +73,12 @@ impl Core {
     /// Removes the history id from a message, and checks it. Returns `true` if an accepted request has another history
     /// id than this log, so that stepping it may change the log's history.
     pub(super) fn check_history(&self, message: &mut Message) -> Result<bool, Refused> {
-        let (own, theirs) = (self.ids.history(), history::take(message));
+        let own = self.ids.history();
+        let theirs = history::take(message);
         if own.map(|own| own.id) == theirs.map(|theirs| theirs.id) {
             return Ok(false);
         }
 
-        let index = |history: Option<History>| history.map_or(u64::MAX, |history| history.index);
         // raft-rs answers any sender, and a joiner cannot tell that the index is of another history.
         if message.get_msg_type() == MessageType::MsgReadIndex
             && !self.configuration.contains(message.from)
@@ -85,25 +86,40 @@ impl Core {
             return Err(OUTDATED);
         }
 
-        if !history::is_request(message) {
-            // A lagging member answers without the id, because its log ends before the entry with the id.
-            let is_acknowledgement =
-                message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject;
-            let reached = message.commit.max(if is_acknowledgement { message.index } else { 0 });
-            return if reached < index(own) { Ok(false) } else { Err(OUTDATED) };
+        if history::is_request(message) {
+            self.check_request_history(message, own, theirs)?;
+            return Ok(true);
         }
 
-        let is_rescued = |own: &History| {
-            self.is_joining() && theirs.is_some_and(|theirs| theirs.index > own.index)
-        };
-        let (own, commit) = (own.filter(|own| !is_rescued(own)), self.raw.raft.raft_log.committed);
-        if own.is_some() && self.ids.is_committed(commit) || index(theirs) <= commit {
+        // A lagging member answers without the id, because its log ends before the entry with the id.
+        let acknowledged = if is_acknowledgement(message) { message.index } else { 0 };
+        let reached = message.commit.max(acknowledged);
+        if reached < first_index(own) { Ok(false) } else { Err(OUTDATED) }
+    }
+
+    /// Checks a request whose history id differs from this log's.
+    fn check_request_history(
+        &self,
+        request: &Message,
+        own: Option<History>,
+        theirs: Option<History>,
+    ) -> Result<(), Refused> {
+        // A joiner's id does not count against that of a later rescue.
+        let is_rescued = own
+            .zip(theirs)
+            .is_some_and(|(own, theirs)| self.is_joining() && theirs.index > own.index);
+        let own = if is_rescued { None } else { own };
+
+        let commit = self.raw.raft.raft_log.committed;
+        let is_settled = own.is_some() && self.ids.is_committed(commit);
+        if is_settled || first_index(theirs) <= commit {
             return Err(OUTDATED);
         }
-        if self.matches_from(index(own).min(index(theirs)), message) {
+
+        if self.matches_from(first_index(own).min(first_index(theirs)), request) {
             return Err(Refused::OtherHistory);
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Whether raft-rs would conclude from a request that both logs have the same entry at `first` or beyond.
@@ -129,6 +145,11 @@ impl Core {
             }
         }
     }
+}
+
+/// The index of the entry with a history's id; beyond every log if there is no history.
+fn first_index(history: Option<History>) -> u64 {
+    history.map_or(u64::MAX, |history| history.index)
 }
 
 /// One of the two logs lacks an entry that the other has committed. That is no fault in a member that lags, or in a

@@ -135,17 +135,14 @@ impl InflightWindow {
         let asked = self.sent.iter().position(|sent| sent.last == index).filter(|_| exact);
         self.drop_through(asked.map_or(0, |at| at + 1));
 
-        let (mut messages, mut bytes) = (0, 0);
         self.sent.retain(|sent| {
             let keep = sent.last > index;
             if !keep {
-                messages += usize::from(sent.bytes > 0);
-                bytes += sent.bytes;
+                self.messages -= usize::from(sent.bytes > 0);
+                self.bytes -= sent.bytes;
             }
             keep
         });
-        self.messages -= messages;
-        self.bytes -= bytes;
     }
 
     /// The follower rejected a message because it lacks the entry before it, at `index`: that message and all before it
@@ -160,10 +157,15 @@ impl InflightWindow {
             None => {}
         }
 
-        let under_way = |prev: &u64| self.sent.iter().any(|s| s.bytes > 0 && s.prev == *prev);
-        self.probed = self.probed.filter(|prev| !self.has_lost_message && under_way(prev));
+        self.probed =
+            self.probed.filter(|prev| !self.has_lost_message && self.has_entries_after(*prev));
         self.has_lost_message = false;
         self.heartbeat_question = None;
+    }
+
+    /// Whether a message is in flight whose entries follow the index `prev`.
+    fn has_entries_after(&self, prev: u64) -> bool {
+        self.sent.iter().any(|sent| sent.bytes > 0 && sent.prev == prev)
     }
 
     fn drop_through(&mut self, end: usize) {
@@ -176,7 +178,9 @@ impl InflightWindow {
     /// Whether the next question is due.
     fn may_ask(&self, retry_heartbeats: u32) -> bool {
         let last = self.sent.back().map(|sent| sent.last);
-        self.heard >= if last.is_some() && self.asked == last { retry_heartbeats } else { 1 }
+        let is_repeat = last.is_some() && self.asked == last;
+        let needed = if is_repeat { retry_heartbeats } else { 1 };
+        self.heard >= needed
     }
 
     /// Whether to send another question about a probe in flight. Earlier questions may have been lost with the probe,
@@ -252,8 +256,8 @@ impl Inflight {
     }
 
     fn is_full(&self, window: &InflightWindow) -> bool {
-        let bytes = window.bytes >= self.max_bytes;
-        window.messages > 0 && (bytes || window.messages >= self.max_messages)
+        let is_at_limit = window.bytes >= self.max_bytes || window.messages >= self.max_messages;
+        window.messages > 0 && is_at_limit
     }
 
     /// Whether a follower has acknowledged all that it was sent, and may not be sent more.
@@ -273,7 +277,8 @@ impl Core {
 
     /// Accounts for a follower's answer; to be called before raft-rs gets it.
     pub(super) fn note_answer(&mut self, message: &Message) {
-        let (raft, from) = (&self.raw.raft, message.from);
+        let raft = &self.raw.raft;
+        let from = message.from;
         if raft.state != StateRole::Leader || message.term != raft.term {
             return;
         }
@@ -306,8 +311,8 @@ impl Core {
 
     /// Counts raft-rs's new outgoing messages, and sends more to the followers that have free budget.
     pub(super) fn pace(&mut self) {
-        let (state, term) = (self.raw.raft.state, self.raw.raft.term);
-        let term = if state == StateRole::Leader { term } else { 0 };
+        let raft = &self.raw.raft;
+        let term = if raft.state == StateRole::Leader { raft.term } else { 0 };
         if self.inflight.term != term {
             self.begin_inflight(term);
         }
@@ -334,7 +339,9 @@ impl Core {
     /// Notes that a message to this follower was lost. It may have been the probe, so the next probe carries entries.
     pub(super) fn forget_probe(&mut self, to: u64) {
         if let Some(window) = self.inflight.windows.get_mut(&to) {
-            (window.probed, window.is_probe_empty, window.has_lost_message) = (None, false, true);
+            window.probed = None;
+            window.is_probe_empty = false;
+            window.has_lost_message = true;
             window.heartbeat_question = None;
         }
     }
@@ -343,7 +350,9 @@ impl Core {
         if let Some(window) = self.inflight.windows.get_mut(&to)
             && !window.is_closed
         {
-            (window.is_closed, window.stuck, window.heard) = (true, None, 0);
+            window.is_closed = true;
+            window.stuck = None;
+            window.heard = 0;
             self.raw.raft.adjust_max_inflight_msgs(to, 0);
         }
     }
@@ -376,12 +385,14 @@ impl Core {
         let Some(window) = self.inflight.windows.get(&to) else { return true };
 
         // raft-rs repeats a probe whenever a heartbeat is answered, whether or not budget is left.
-        let progress = self.raw.raft.prs().get(to).filter(|p| p.state == ProgressState::Probe);
-        let filled = progress.is_some() && !message.entries.is_empty();
-        let matches = progress.is_some_and(|progress| progress.matched == message.index);
-        let full = filled && self.inflight.is_full(window);
-        let repeated = filled && !full && window.probed == Some(message.index);
-        let question = if full || (repeated && matches) { self.question(to) } else { None };
+        let progress =
+            self.raw.raft.prs().get(to).filter(|progress| progress.state == ProgressState::Probe);
+        let has_entries = progress.is_some() && !message.entries.is_empty();
+        let is_matched = progress.is_some_and(|progress| progress.matched == message.index);
+        let is_full = has_entries && self.inflight.is_full(window);
+        let is_repeated = has_entries && !is_full && window.probed == Some(message.index);
+        let repeats_matched = is_repeated && is_matched;
+        let question = if is_full || repeats_matched { self.question(to) } else { None };
 
         let retry_heartbeats = self.inflight.retry_heartbeats;
         let Some(window) = self.inflight.windows.get_mut(&to) else { return true };
@@ -390,22 +401,24 @@ impl Core {
             return false;
         }
 
-        window.is_probe_empty = full || (repeated && question.is_some());
-        if (full && question.is_some() && !window.may_ask(retry_heartbeats))
-            || (repeated && !window.may_ask_again(retry_heartbeats))
-        {
+        let asks_about_probe = is_repeated && question.is_some();
+        window.is_probe_empty = is_full || asks_about_probe;
+        if is_full && question.is_some() && !window.may_ask(retry_heartbeats) {
+            return false;
+        }
+        if is_repeated && !window.may_ask_again(retry_heartbeats) {
             return false;
         }
 
-        if full || repeated {
+        if is_full || is_repeated {
             window.heard = 0;
         }
         if let Some(question) = question {
             window.asked = Some(question.index);
             *message = question;
-        } else if repeated && !matches {
+        } else if is_repeated && !is_matched {
             message.entries.clear();
-        } else if filled {
+        } else if has_entries {
             window.probed = Some(message.index);
         }
 
@@ -419,39 +432,45 @@ impl Core {
         loop {
             let Some(window) = self.inflight.windows.get(&to) else { return };
             let Some(progress) = self.raw.raft.prs().get(to) else { return };
-            let (state, next, open) = (progress.state, progress.next_idx, !window.is_closed);
-            let full = self.inflight.is_full(window);
+            let next = progress.next_idx;
+            let is_open = !window.is_closed;
+            let is_full = self.inflight.is_full(window);
 
-            match state {
-                _ if window.is_paused() => return self.pause_appends(to),
+            if window.is_paused() {
+                return self.pause_appends(to);
+            }
+            match progress.state {
                 ProgressState::Snapshot => return self.close_window(to),
                 ProgressState::Probe => {
                     self.close_window(to);
-                    return self.fill_probe(to, full);
+                    return self.fill_probe(to, is_full);
                 }
-                ProgressState::Replicate if full => {
-                    self.inflight.pauses += u64::from(open);
+                ProgressState::Replicate if is_full => {
+                    self.inflight.pauses += u64::from(is_open);
                     self.close_window(to);
                     return self.ask(to);
                 }
-                ProgressState::Replicate => {
-                    let all_sent = next > self.raw.raft.raft_log.last_index();
-                    let stuck = window.stuck == Some(next);
-                    if open && (all_sent || stuck) {
-                        return;
-                    }
-                    self.open(to);
-                    // Even an empty append carries the commit index, like raft-rs's own message after a pause.
-                    self.raw.raft.send_append(to);
-                    self.count_sent();
-                    let sent = self.raw.raft.prs().get(to);
-                    if sent.is_none_or(|progress| progress.next_idx == next) {
-                        if let Some(window) = self.inflight.windows.get_mut(&to) {
-                            window.stuck = (!all_sent).then_some(next);
-                        }
-                        return;
-                    }
+                ProgressState::Replicate => {}
+            }
+
+            let is_all_sent = next > self.raw.raft.raft_log.last_index();
+            let is_stuck = window.stuck == Some(next);
+            let has_nothing_to_send = is_all_sent || is_stuck;
+            if is_open && has_nothing_to_send {
+                return;
+            }
+
+            self.open(to);
+            // Even an empty append carries the commit index, like raft-rs's own message after a pause.
+            self.raw.raft.send_append(to);
+            self.count_sent();
+
+            let progress = self.raw.raft.prs().get(to);
+            if progress.is_none_or(|progress| progress.next_idx == next) {
+                if let Some(window) = self.inflight.windows.get_mut(&to) {
+                    window.stuck = (!is_all_sent).then_some(next);
                 }
+                return;
             }
         }
     }
@@ -460,25 +479,29 @@ impl Core {
         if let Some(window) = self.inflight.windows.get_mut(&to)
             && window.is_closed
         {
-            (window.is_closed, window.asked, window.is_probe_empty) = (false, None, false);
+            window.is_closed = false;
+            window.asked = None;
+            window.is_probe_empty = false;
             self.raw.raft.adjust_max_inflight_msgs(to, self.inflight.max_messages);
         }
     }
 
     /// Sends the entries of a probe that had to leave without them, if budget is left now and they are not under way.
     /// Also sends a probe that has waited for an allowance.
-    fn fill_probe(&mut self, to: u64, full: bool) {
-        if let Some(window) = self.inflight.windows.get_mut(&to)
-            && (window.is_probe_deferred
-                || window.is_probe_empty && window.probed.is_none() && !full)
-        {
-            (window.is_probe_empty, window.is_probe_deferred) = (false, false);
-            if let Some(progress) = self.raw.raft.mut_prs().get_mut(to) {
-                progress.resume();
-            }
-            self.raw.raft.send_append(to);
-            self.count_sent();
+    fn fill_probe(&mut self, to: u64, is_full: bool) {
+        let Some(window) = self.inflight.windows.get_mut(&to) else { return };
+        let may_fill = window.is_probe_empty && window.probed.is_none() && !is_full;
+        if !window.is_probe_deferred && !may_fill {
+            return;
         }
+
+        window.is_probe_empty = false;
+        window.is_probe_deferred = false;
+        if let Some(progress) = self.raw.raft.mut_prs().get_mut(to) {
+            progress.resume();
+        }
+        self.raw.raft.send_append(to);
+        self.count_sent();
     }
 
     /// Sends a question while the window is full. If the follower answers only heartbeats, the appends may be lost.
@@ -506,8 +529,16 @@ impl Core {
         let raft = &self.raw.raft;
         let index = self.inflight.windows.get(&to)?.sent.back()?.last;
         let log_term = raft.raft_log.term(index).ok().filter(|term| *term > 0)?;
-        let (from, term, commit) = (raft.id, raft.term, raft.raft_log.committed);
-        let mut message = Message { to, from, term, log_term, index, commit, ..Message::default() };
+
+        let mut message = Message {
+            to,
+            from: raft.id,
+            term: raft.term,
+            log_term,
+            index,
+            commit: raft.raft_log.committed,
+            ..Message::default()
+        };
         message.set_msg_type(MessageType::MsgAppend);
         Some(message)
     }
@@ -551,7 +582,9 @@ impl Core {
     #[doc(hidden)]
     #[must_use]
     pub fn pending_appends(&self) -> (Vec<u64>, Vec<u64>) {
-        let (raft, mut paused, mut reading) = (&self.raw.raft, Vec::new(), Vec::new());
+        let raft = &self.raw.raft;
+        let mut paused = Vec::new();
+        let mut reading = Vec::new();
         if raft.state != StateRole::Leader || !self.is_driven() {
             return (paused, reading);
         }
@@ -559,7 +592,9 @@ impl Core {
         for (to, window) in &self.inflight.windows.0 {
             let Some(progress) = raft.prs().get(*to) else { continue };
             if !window.is_paused() {
-                reading.extend(self.raw.store().is_fetching(progress.next_idx).then_some(*to));
+                if self.raw.store().is_fetching(progress.next_idx) {
+                    reading.push(*to);
+                }
                 continue;
             }
 
@@ -572,10 +607,13 @@ impl Core {
                 }
                 // After an answered heartbeat, an empty append finds out whether the last entries were lost.
                 ProgressState::Replicate => {
-                    progress.next_idx <= last || progress.matched < last && window.is_probe_deferred
+                    let has_question = progress.matched < last && window.is_probe_deferred;
+                    progress.next_idx <= last || has_question
                 }
             };
-            paused.extend(is_due.then_some(*to));
+            if is_due {
+                paused.push(*to);
+            }
         }
         (paused, reading)
     }
@@ -597,7 +635,8 @@ impl Core {
 
     /// Gives a message to raft-rs. An answered heartbeat causes no append, and no read for one, if that has to wait.
     pub(super) fn step_within_allowance(&mut self, message: Message) -> raft::Result<()> {
-        let (from, last) = (message.from, self.raw.raft.raft_log.last_index());
+        let from = message.from;
+        let last = self.raw.raft.raft_log.last_index();
         if message.get_msg_type() == MessageType::MsgHeartbeatResponse
             && self.leads_in() == Some(message.term)
             && let Some(window) = self.inflight.windows.get_mut(&from)

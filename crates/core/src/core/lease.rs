@@ -91,10 +91,10 @@ struct LeaseConditions {
 impl Lease {
     /// A restarted node may be bound by a promise that only its log records.
     pub(super) fn new(config: &Config, recovered: &Recovered) -> Self {
-        let promise = config.promise();
-        let durable = recovered.promised >= promise;
-        let (promise, length) =
-            if durable { (promise, config.lease()) } else { (Duration::ZERO, Duration::ZERO) };
+        let is_durable = recovered.promised >= config.promise();
+        let promise = if is_durable { config.promise() } else { Duration::ZERO };
+        let length = if is_durable { config.lease() } else { Duration::ZERO };
+
         let ran_before = recovered.incarnation > 1;
         let inherited = if ran_before { ticks(recovered.promised, config) } else { 0 };
 
@@ -243,8 +243,11 @@ impl Core {
             from: self.lease.now,
         };
         let asks = self.lease.is_on() && self.conditions_hold(&conditions);
-        let (context, answered) = (context.to_vec(), BTreeSet::new());
-        self.lease.asked = asks.then_some(LeaseRound { context, conditions, answered });
+        self.lease.asked = asks.then(|| LeaseRound {
+            context: context.to_vec(),
+            conditions,
+            answered: BTreeSet::new(),
+        });
         self.lease_answered(); // a sole voter needs no answers
     }
 
@@ -253,10 +256,8 @@ impl Core {
     fn lease_answered(&mut self) {
         let Some(LeaseRound { conditions, answered, .. }) = &self.lease.asked else { return };
         let voters = self.configuration.voters();
-        let agreed = |id: &&u64| **id == self.lease.id || answered.contains(*id);
-        if voters.iter().filter(agreed).count() * 2 > voters.len()
-            && self.conditions_hold(conditions)
-        {
+        let agreeing = voters.iter().filter(|id| **id == self.lease.id || answered.contains(*id));
+        if agreeing.count() * 2 > voters.len() && self.conditions_hold(conditions) {
             self.lease.held = Some(*conditions);
             self.lease.asked = None;
         }
@@ -264,7 +265,7 @@ impl Core {
 
     /// Records the promise in a voter's answer to a heartbeat.
     pub(super) fn promise_heard(&mut self, message: &Message) {
-        let Message { from, .. } = *message;
+        let from = message.from;
         if message.get_msg_type() != MessageType::MsgHeartbeatResponse
             || self.raw.raft.state != StateRole::Leader
             || !self.lease.is_on()

@@ -41,8 +41,8 @@ impl Core {
     pub fn could_begin_history(&self) -> bool {
         let raft = &self.raw.raft;
         self.ids.history().is_none()
-            && (raft.pending_conf_index, raft.raft_log.last_index())
-                == (self.applied, self.applied + 1)
+            && raft.pending_conf_index == self.applied
+            && raft.raft_log.last_index() == self.applied + 1
             && !raft.apply_to_current_term()
             && !self.configuration.is_joint()
             && self.may_append().is_ok()
@@ -61,7 +61,8 @@ impl Core {
     #[doc(alias = "upgrade")]
     pub fn handle_rise(&mut self, to: Levels) -> bool {
         let begins_history = to.library >= HISTORY && self.ids.history().is_none();
-        if !(self.could_rise() || begins_history && self.could_begin_history()) {
+        let may_rise = self.could_rise() || (begins_history && self.could_begin_history());
+        if !may_rise {
             return false;
         }
 

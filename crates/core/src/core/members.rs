@@ -49,47 +49,31 @@ impl Core {
     pub fn handle_change_committed(&mut self, entry: &Entry) -> MembersApplied {
         self.changes.applied = entry.index;
 
-        let view = convert::entry_view(entry);
-        let (mut order, mut explicit) = (None, false);
-        let (changed, id, result) = match ChangeRequest::read(&view) {
-            Ok(Some(request)) => match self.apply_change(&request) {
-                Ok(()) => {
-                    let change = request.entry();
-                    order = change.rescue;
-                    explicit = change.transition == ConfChangeTransition::Explicit;
-                    (true, change.proposal, Ok(Arc::clone(&self.cluster)))
-                }
-                Err(error) => (false, request.entry().proposal, Err(error)),
-            },
-            Ok(None) => (false, None, Ok(Arc::clone(&self.cluster))),
+        let index = entry.index;
+        let request = match ChangeRequest::read(&convert::entry_view(entry)) {
+            Ok(Some(request)) => request,
+            Ok(None) => return self.members_applied(false),
             Err(unreadable) => {
-                let index = entry.index;
                 log::error!(
                     target: LOG_TARGET, index, unreadable:%;
                     "entry {index}, a change of the members, cannot be read, so every member refuses it: {unreadable}"
                 );
-                (false, None, Ok(Arc::clone(&self.cluster)))
+                return self.members_applied(false);
             }
         };
 
-        if let Err(error) = &result {
-            let index = entry.index;
-            // A learner repeats its request if the answer is late.
-            let is_repeated = matches!(
-                error,
-                ChangeMembersError::Refused(ChangeError::PromotionNotAwaited { .. })
-            );
-            log::log!(
-                target: LOG_TARGET, if is_repeated { log::Level::Debug } else { log::Level::Info }, index, error:%;
-                "the change of the members in entry {index} was refused: {error}"
-            );
+        let change = request.entry();
+        if let Err(error) = self.apply_change(&request) {
+            log_refusal(index, &error);
+            self.answer(index, change.proposal, Err(error), false);
+            return self.members_applied(false);
         }
 
-        if changed {
-            self.members_changed(entry.index, order);
-        }
-        self.answer(entry.index, id, result, explicit);
-        self.members_applied(changed)
+        let cluster = Arc::clone(&self.cluster);
+        self.members_changed(index, change.rescue);
+        let is_explicit = change.transition == ConfChangeTransition::Explicit;
+        self.answer(index, change.proposal, Ok(cluster), is_explicit);
+        self.members_applied(true)
     }
 
     fn apply_change(&mut self, request: &ChangeRequest) -> Result<(), ChangeMembersError> {
@@ -121,11 +105,11 @@ impl Core {
         let updated = if let AttributeUpdate::Publish { member, name, client_urls, birth } = update
         {
             self.ids.births.retain(|logged| *logged != (*member, *birth));
-            cluster.update_attributes(*member, name, client_urls).inspect(|()| {
-                if *birth != 0 {
-                    self.births.insert(*member, *birth);
-                }
-            })
+            let updated = cluster.update_attributes(*member, name, client_urls);
+            if updated.is_ok() && *birth != 0 {
+                self.births.insert(*member, *birth);
+            }
+            updated
         } else {
             update.apply_to(&mut cluster)
         };
@@ -218,18 +202,20 @@ impl Core {
             return Vec::new();
         }
 
-        let (raft, removal) = (&self.raw.raft, self.changes.applied);
+        let removal = self.changes.applied;
         let mut held = self.matched_peers();
         held.retain(|_, matched| *matched >= removal);
-        let heartbeat = |(to, matched): (u64, u64)| {
-            let commit = matched.min(raft.raft_log.committed);
-            let mut message =
-                Message { from: raft.id, to, term: raft.term, commit, ..Message::default() };
-            message.set_msg_type(MessageType::MsgHeartbeat);
-            self.stamp(&mut message);
-            message
-        };
-        held.into_iter().map(heartbeat).collect()
+        held.into_iter().map(|(to, matched)| self.final_heartbeat(to, matched)).collect()
+    }
+
+    fn final_heartbeat(&self, to: u64, matched: u64) -> Message {
+        let raft = &self.raw.raft;
+        let commit = matched.min(raft.raft_log.committed);
+        let mut message =
+            Message { from: raft.id, to, term: raft.term, commit, ..Message::default() };
+        message.set_msg_type(MessageType::MsgHeartbeat);
+        self.stamp(&mut message);
+        message
     }
 
     fn disagree(&mut self, index: u64, reason: &dyn std::fmt::Display) {
@@ -281,6 +267,17 @@ impl Core {
             }
         }
     }
+}
+
+fn log_refusal(index: u64, error: &ChangeMembersError) {
+    // A learner repeats its request if the answer is late.
+    let is_repeated =
+        matches!(error, ChangeMembersError::Refused(ChangeError::PromotionNotAwaited { .. }));
+    let level = if is_repeated { log::Level::Debug } else { log::Level::Info };
+    log::log!(
+        target: LOG_TARGET, level, index, error:%;
+        "the change of the members in entry {index} was refused: {error}"
+    );
 }
 
 /// The removed members that no half of the configuration needs.

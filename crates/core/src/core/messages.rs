@@ -50,15 +50,7 @@ impl Core {
             return Err(StepError::Stale); // without its content on disk it must not be stepped (O25)
         }
 
-        if message.get_msg_type() == MessageType::MsgAppend
-            && !message.entries.is_empty()
-            && (self.backpressure.is_some() || self.full_disk.sheds(&message))
-        {
-            return Err(StepError::Shed);
-        }
-        if message.get_msg_type() == MessageType::MsgReadIndex
-            && self.raw.raft.pending_read_count() >= MAX_READ_ROUNDS
-        {
+        if self.must_shed(&message) {
             return Err(StepError::Shed);
         }
 
@@ -69,21 +61,14 @@ impl Core {
             return Err(Refused::NotNow("the log is not on disk to its end").into());
         }
 
-        self.note_leader_commit(&message);
-        self.priorities.note_answer(&message);
-        self.full_disk.note_answer(&message);
-        self.update_priority(Some(&message));
-        let is_only_for_reads = self.note_heartbeat_response(&message);
-        if !is_only_for_reads {
-            self.note_answer(&message);
-        }
-        self.note_applied(&message);
-        self.note_follower(&message);
-        self.transfer.note_answer(&message);
+        let is_only_for_reads = self.note_message(&message);
         self.repeat_transfer(&message);
         self.note_unstable_entries();
 
-        if self.answer_earlier_term(&message) || self.take_learners_read(&message) {
+        if self.answer_earlier_term(&message) {
+            return Ok(());
+        }
+        if self.take_learners_read(&message) {
             return Ok(());
         }
         if message.get_msg_type() == MessageType::MsgReadIndex {
@@ -103,6 +88,36 @@ impl Core {
             self.ids.append(&self.raw.raft.raft_log.unstable.entries);
         }
         Ok(())
+    }
+
+    /// Whether to drop a message for lack of room. Its sender repeats it.
+    fn must_shed(&self, message: &Message) -> bool {
+        match message.get_msg_type() {
+            MessageType::MsgAppend if !message.entries.is_empty() => {
+                self.backpressure.is_some() || self.full_disk.sheds(message)
+            }
+            MessageType::MsgReadIndex => self.raw.raft.pending_read_count() >= MAX_READ_ROUNDS,
+            _ => false,
+        }
+    }
+
+    /// Records what an accepted message says about its sender, before raft-rs gets it. Returns whether it is a response
+    /// that counts only for reads.
+    fn note_message(&mut self, message: &Message) -> bool {
+        self.note_leader_commit(message);
+        self.priorities.note_answer(message);
+        self.full_disk.note_answer(message);
+        self.update_priority(Some(message));
+
+        let is_only_for_reads = self.note_heartbeat_response(message);
+        if !is_only_for_reads {
+            self.note_answer(message);
+        }
+
+        self.note_applied(message);
+        self.note_follower(message);
+        self.transfer.note_answer(message);
+        is_only_for_reads
     }
 
     /// Tells the log view whether raft-rs holds entries that the view has not seen. Call it before anything that may
@@ -130,9 +145,10 @@ impl Core {
             return Err(StepError::Stale);
         }
 
-        let to_apply = match self.learners_trail_leader {
-            true => self.raw.raft.raft_log.committed,
-            false => self.pipeline.apply_cursor.committed(),
+        let to_apply = if self.learners_trail_leader {
+            self.raw.raft.raft_log.committed
+        } else {
+            self.pipeline.apply_cursor.committed()
         };
         if self.installing() || self.applied < to_apply {
             // raft-rs adopts the snapshot's configuration at once. Conf changes that are committed and not applied yet
@@ -141,7 +157,9 @@ impl Core {
         }
 
         self.raw.step(message)?;
-        if let Some(snapshot) = self.raw.snap().filter(|it| it.get_metadata().index == index) {
+        if let Some(snapshot) =
+            self.raw.snap().filter(|snapshot| snapshot.get_metadata().index == index)
+        {
             // A head that cannot be read ends the node when it is restored.
             let head = SnapshotHead::parse_announcement(snapshot.data.clone());
             let head = head.ok().map(|(head, _)| head);
@@ -171,6 +189,23 @@ impl Core {
             return Err(DISPUTED.into()); // whatever the message would prove (M20)
         }
 
+        if let Err(refused) = self.validate_message(from, message) {
+            if let Refused::LogLost { commit, last } = refused {
+                self.note_lost_entries(commit, last, has_same_history.then_some(from));
+            }
+            return Err(refused.into());
+        }
+
+        if has_same_history {
+            self.check_divergence(message)?;
+        }
+        if is_rejected && self.history().is_settled {
+            self.note_divergence();
+        }
+        if is_disputed { Err(DISPUTED.into()) } else { Ok(()) }
+    }
+
+    fn validate_message(&self, from: u64, message: &Message) -> Result<(), Refused> {
         let raft = &self.raw.raft;
         let log = &raft.raft_log;
         let removed_members = &self.removed_members;
@@ -186,20 +221,7 @@ impl Core {
             applied: log.applied,
             is_removed: &|id| removed_members.contains(&id),
         };
-        if let Err(refused) = validate(from, message, &view) {
-            if let Refused::LogLost { commit, last } = refused {
-                self.note_lost_entries(commit, last, has_same_history.then_some(from));
-            }
-            return Err(refused.into());
-        }
-
-        if has_same_history {
-            self.check_divergence(message)?;
-        }
-        if is_rejected && self.history().is_settled {
-            self.note_divergence();
-        }
-        if is_disputed { Err(DISPUTED.into()) } else { Ok(()) }
+        validate(from, message, &view)
     }
 
     /// A message to this peer was lost: raft-rs probes until it answers.

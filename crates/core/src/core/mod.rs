@@ -223,30 +223,16 @@ impl Core {
         recovered.check_max_learners()?;
 
         view.fetch_elsewhere();
+
         let applied = recovered.applied();
         let conf_state = recovered.snapshot.as_ref().map(|mark| &mark.conf_state);
         let conf_state =
             conf_state.map(oarlock_logstore::convert::conf_state_to_record).unwrap_or_default();
-        let raft_config = raft::Config {
-            id: recovered.id,
-            election_tick: config.election_ticks as usize,
-            heartbeat_tick: 1,
-            applied,
-            max_size_per_msg: config.max_size_per_msg,
-            max_inflight_msgs: config.max_inflight_msgs,
-            check_quorum: config.check_quorum,
-            pre_vote: config.pre_vote,
-            batch_append: false, // it can announce the commit of entries that only the leader has (O21)
-            max_uncommitted_size: config.max_uncommitted_bytes,
-            skip_bcast_commit: true, // see `Core::tell_commit`
-            ..raft::Config::default()
-        };
-        let refused = |error: &dyn std::fmt::Display| StartError::Raft(error.to_string());
-        let configuration =
-            Configuration::from_conf_state(&conf_state).map_err(|error| refused(&error))?;
+        let configuration = Configuration::from_conf_state(&conf_state).map_err(refused_by_raft)?;
 
         let logger = crate::raft_logger(slog::o!());
-        let mut raw = RawNode::new(&raft_config, view, &logger).map_err(|error| refused(&error))?;
+        let mut raw = RawNode::new(&raft_config(config, recovered), view, &logger)
+            .map_err(refused_by_raft)?;
         if config.join_by_snapshot && recovered.last_index == 0 {
             // Like `RawNode::request_snapshot`, which refuses an empty log. Appends are rejected until a snapshot
             // arrives.
@@ -495,4 +481,25 @@ impl Core {
     pub const fn is_disk_stalled(&self) -> bool {
         self.stall.is_stalled()
     }
+}
+
+fn raft_config(config: &Config, recovered: &Recovered) -> raft::Config {
+    raft::Config {
+        id: recovered.id,
+        election_tick: config.election_ticks as usize,
+        heartbeat_tick: 1,
+        applied: recovered.applied(),
+        max_size_per_msg: config.max_size_per_msg,
+        max_inflight_msgs: config.max_inflight_msgs,
+        check_quorum: config.check_quorum,
+        pre_vote: config.pre_vote,
+        batch_append: false, // it can announce the commit of entries that only the leader has (O21)
+        max_uncommitted_size: config.max_uncommitted_bytes,
+        skip_bcast_commit: true, // see `Core::tell_commit`
+        ..raft::Config::default()
+    }
+}
+
+fn refused_by_raft(error: impl std::fmt::Display) -> StartError {
+    StartError::Raft(error.to_string())
 }

@@ -144,10 +144,12 @@ impl Pipeline {
             let Some(first) = self.in_flight.pop_front() else { break };
             completed.number = first.number;
             if let Some(index) = first.install {
-                (self.durable_index, completed.last_entry) = (index, None);
+                self.durable_index = index;
+                completed.last_entry = None;
             }
             if let Some((index, term)) = first.last_entry {
-                (self.durable_index, completed.last_entry) = (index, Some((index, term)));
+                self.durable_index = index;
+                completed.last_entry = Some((index, term));
             }
             if let Some(term) = first.hard_state_term {
                 self.durable_term = term;

@@ -71,6 +71,11 @@ impl Priorities {
         self.offered.contains_key(&id)
     }
 
+    /// Whether a member could lead, and has not just failed to take over.
+    pub(super) fn may_succeed(&self, id: u64) -> bool {
+        self.can_lead(id) && !self.was_offered(id)
+    }
+
     pub(super) fn transfer_begins(&mut self, to: u64) {
         self.offered.insert(to, self.ticks);
     }
@@ -83,9 +88,19 @@ pub(super) fn is_answer(message: &Message) -> bool {
     )
 }
 
+fn causes_no_vote(message: &Message) -> bool {
+    is_answer(message) || message.get_msg_type() == MessageType::MsgAppend
+}
+
+fn is_transfer_vote(message: &Message) -> bool {
+    message.get_msg_type() == MessageType::MsgRequestVote
+        && message.context[..] == *CAMPAIGN_TRANSFER
+}
+
 impl Core {
     pub(super) fn tick_priorities(&mut self) {
-        let (raft, state) = (&self.raw.raft, &mut self.priorities);
+        let raft = &self.raw.raft;
+        let state = &mut self.priorities;
         let timeout = raft.election_timeout();
 
         state.ticks += 1;
@@ -102,32 +117,30 @@ impl Core {
 
     /// Sets raft-rs's priority before a tick, a campaign, or the step of `message`.
     pub(super) fn update_priority(&mut self, message: Option<&Message>) {
-        if message.is_some_and(|it| is_answer(it) || it.get_msg_type() == MessageType::MsgAppend) {
-            return; // these messages cause no vote
+        if message.is_some_and(causes_no_vote) {
+            return;
         }
 
         let published = self.cluster.profile(self.raw.raft.id).priority();
         // The leader has chosen the target of a transfer, and has given up leading for it.
-        let is_transfer = |message: &Message| {
-            message.get_msg_type() == MessageType::MsgRequestVote
-                && message.context[..] == *CAMPAIGN_TRANSFER
-        };
-        let counts = published > 0 && self.could_lead() && !message.is_some_and(is_transfer);
+        let is_transfer = message.is_some_and(is_transfer_vote);
+        let counts = published > 0 && self.could_lead() && !is_transfer;
         self.raw.raft.set_priority(if counts { published.into() } else { 0 });
     }
 
     /// Marks this member's answers if it could not lead now, so that it is not chosen as a successor. The leader sees
     /// only this member's log.
     pub(super) fn report_cannot_lead(&self, messages: &mut [Message]) {
-        let is_preferred = || self.cluster.profile(self.raw.raft.id).priority() > 0;
         // The leader of a preferred member never omits its heartbeats.
-        let has_heartbeat =
-            messages.iter().any(|it| it.get_msg_type() == MessageType::MsgHeartbeatResponse);
-        if self.apply_stall.is_stalled()
-            || self.full_disk.is_full()
-            || has_heartbeat && is_preferred() && !self.could_lead()
-        {
-            for answer in messages.iter_mut().filter(|it| is_answer(it)) {
+        let has_heartbeat = messages
+            .iter()
+            .any(|message| message.get_msg_type() == MessageType::MsgHeartbeatResponse);
+        let declines_priority = has_heartbeat
+            && self.cluster.profile(self.raw.raft.id).priority() > 0
+            && !self.could_lead();
+
+        if self.apply_stall.is_stalled() || self.full_disk.is_full() || declines_priority {
+            for answer in messages.iter_mut().filter(|message| is_answer(message)) {
                 answer.priority = CANNOT_LEAD;
             }
         }
@@ -160,8 +173,7 @@ impl Core {
             ProgressState::Snapshot => false,
         });
 
-        let could_lead =
-            keeps_up && self.priorities.can_lead(id) && !self.priorities.was_offered(id);
+        let could_lead = keeps_up && self.priorities.may_succeed(id);
         if could_lead { self.cluster.profile(id).priority() } else { 0 }
     }
 
@@ -170,8 +182,9 @@ impl Core {
     #[must_use]
     pub fn preferred_leader(&self) -> u64 {
         let own = self.raw.raft.id;
+        let Some(successor) = self.successor() else { return own };
         let is_preferred =
-            |id: &u64| self.priority_as_successor(*id) > self.cluster.profile(own).priority();
-        self.successor().filter(is_preferred).unwrap_or(own)
+            self.priority_as_successor(successor) > self.cluster.profile(own).priority();
+        if is_preferred { successor } else { own }
     }
 }

@@ -53,15 +53,17 @@ impl Core {
     /// be committed until it has. As in etcd's `isLearnerReady`, nothing else is checked; an unknown learner is refused
     /// when the change is applied.
     pub(super) fn promotes_too_early(&self, forward: &Forward) -> bool {
-        let raft = &self.raw.raft;
-        let matched = |id| raft.prs().get(id).map(|progress| progress.matched);
-        let last = matched(raft.id).unwrap_or(0);
         let Ok(Some(change)) = ChangeEntry::read(&convert::entry_view(&entry_of(forward))) else {
             return false;
         };
+
+        let raft = &self.raw.raft;
+        let last = raft.prs().get(raft.id).map_or(0, |own| own.matched);
         change.changes.iter().any(|change| match change {
             Change::Promote(id) if self.proposals.caught_up.contains(id) => false,
-            Change::Promote(id) => matched(*id).is_some_and(|held| !has_caught_up(held, last)),
+            Change::Promote(id) => {
+                raft.prs().get(*id).is_some_and(|learner| !has_caught_up(learner.matched, last))
+            }
             _ => false,
         })
     }

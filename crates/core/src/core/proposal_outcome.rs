@@ -15,21 +15,21 @@ impl Core {
     /// terms for which they were forwarded. Proposals whose entries another leader has replaced are proposed again, or
     /// have failed if they are bound to their term.
     pub(in crate::core) fn resolve_positions(&mut self, committed: &[Entry]) {
-        let p = &mut self.proposals;
+        let proposals = &mut self.proposals;
         let Some((first, last)) = committed.first().zip(committed.last()) else { return };
-        let later = last.term > std::mem::replace(&mut p.committed_term, last.term);
-        if p.positions.is_empty() && p.forwarded.is_empty() {
+        let later = last.term > std::mem::replace(&mut proposals.committed_term, last.term);
+        if proposals.positions.is_empty() && proposals.forwarded.is_empty() {
             return;
         }
 
-        if !p.forwarded.is_empty() {
+        if !proposals.forwarded.is_empty() {
             for id in committed.iter().filter_map(proposal_id) {
-                p.forwarded.remove(id); // the leader's reply was lost; applying the entry gives the result
+                proposals.forwarded.remove(id); // the leader's reply was lost; applying the entry gives the result
             }
         }
 
         let mut lost: Vec<Queued> = Vec::new();
-        for position in p.positions.remove(first.index..=last.index) {
+        for position in proposals.positions.remove(first.index..=last.index) {
             let entry = &committed[(position.index - first.index) as usize];
             if entry.term != position.term {
                 lost.push(position.into()); // another leader has overwritten the entry
@@ -47,10 +47,10 @@ impl Core {
         if self.pipeline.installing.is_none() {
             if later {
                 // No entry of an earlier term can follow one of this term.
-                lost.extend(p.positions.remove_before_term(last.term).map(Queued::from));
+                lost.extend(proposals.positions.remove_before_term(last.term).map(Queued::from));
             }
             // These proposals were forwarded in terms that are over, and the log does not contain them.
-            let over = p.forwarded.extract(|forward| forward.term < last.term);
+            let over = proposals.forwarded.extract(|forward| forward.term < last.term);
             lost.extend(over.into_iter().map(Queued::free));
         }
         self.propose_again(lost);
@@ -63,7 +63,8 @@ impl Core {
         let (over, again): (Vec<_>, Vec<_>) = lost.into_iter().partition(|queued| queued.bound);
         self.proposals.queue_again(again);
 
-        let (asked, leader) = (self.raw.raft.id, self.raw.raft.leader_id);
+        let asked = self.raw.raft.id;
+        let leader = self.raw.raft.leader_id;
         for queued in over {
             self.refuse(&queued, ProposeError::NotLeader { asked, leader });
         }
@@ -72,34 +73,40 @@ impl Core {
     /// A snapshot replaced the log up to `mark`, so the results of proposals in it are unknown. Its window tells which
     /// proposals those are; conf changes are not in the window, so any of them may be.
     pub(in crate::core) fn positions_lost(&mut self, mark: &SnapshotMark, mut window: Window) {
-        let p = &mut self.proposals;
+        let proposals = &mut self.proposals;
         // Entries behind the snapshot may have been handed over while it was being installed.
-        p.committed_term = p.committed_term.max(mark.term);
-        let term = p.committed_term;
+        proposals.committed_term = proposals.committed_term.max(mark.term);
+        let term = proposals.committed_term;
 
         let in_snapshot: Vec<Queued> =
-            p.positions.remove(0..=mark.index).map(Queued::from).collect();
+            proposals.positions.remove(0..=mark.index).map(Queued::from).collect();
         // No entry of an earlier term can follow.
         let mut lost: Vec<Queued> =
-            p.positions.remove_before_term(term).map(Queued::from).collect();
+            proposals.positions.remove_before_term(term).map(Queued::from).collect();
 
-        let mut may_be_in_it = |forward: &Forward| {
-            forward.kind != ForwardKind::Normal || window.accept(forward.id) != Verdict::First
-        };
-        let (unknown, not_in_it): (Vec<Queued>, Vec<Queued>) =
-            in_snapshot.into_iter().partition(|queued| may_be_in_it(&queued.forward));
+        let (unknown, not_in_it): (Vec<Queued>, Vec<Queued>) = in_snapshot
+            .into_iter()
+            .partition(|queued| may_be_in_snapshot(&queued.forward, &mut window));
         lost.extend(not_in_it);
         let mut unknown: Vec<Forward> = unknown.into_iter().map(|queued| queued.forward).collect();
-        unknown.extend(p.forwarded.extract(&mut may_be_in_it));
+        unknown.extend(
+            proposals.forwarded.extract(|forward| may_be_in_snapshot(forward, &mut window)),
+        );
 
-        let over = p.forwarded.extract(|forward| forward.term < term);
+        let over = proposals.forwarded.extract(|forward| forward.term < term);
         lost.extend(over.into_iter().map(Queued::free));
         self.propose_again(lost);
 
-        let error = ProposeError::OutcomeUnknown(Unknown::Snapshot);
-        let refused = |forward: Forward| Event::Refused { id: forward.id, error: error.clone() };
-        self.events.extend(unknown.into_iter().map(refused));
+        for Forward { id, .. } in unknown {
+            let error = ProposeError::OutcomeUnknown(Unknown::Snapshot);
+            self.events.push_back(Event::Refused { id, error });
+        }
     }
+}
+
+/// Whether a snapshot with this `window` may contain a proposal. Adds the proposal's id to the window.
+fn may_be_in_snapshot(forward: &Forward, window: &mut Window) -> bool {
+    forward.kind != ForwardKind::Normal || window.accept(forward.id) != Verdict::First
 }
 
 /// The id of the proposal in an entry.

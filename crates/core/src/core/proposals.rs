@@ -150,8 +150,8 @@ impl Proposals {
         for again in proposals {
             let queue =
                 if again.forward.kind.is_change() { &mut self.changes } else { &mut self.waiting };
-            let earlier = |queued: &Queued| queued.forward.id < again.forward.id;
-            queue.insert(queue.partition_point(earlier), again);
+            let at = queue.partition_point(|queued| queued.forward.id < again.forward.id);
+            queue.insert(at, again);
         }
     }
 }
@@ -174,7 +174,8 @@ impl Core {
     /// refused at once. If it is appended and does not stay in the log, it is refused once an entry of a later term is
     /// committed without it.
     pub fn handle_propose_in_term(&mut self, forward: Forward) {
-        let (raft, queued) = (&self.raw.raft, Queued { from: 0, bound: true, forward });
+        let raft = &self.raw.raft;
+        let queued = Queued { from: 0, bound: true, forward };
         if self.leads_in() != Some(queued.forward.term) {
             let error = ProposeError::NotLeader { asked: raft.id, leader: raft.leader_id };
             return self.refuse(&queued, error);
@@ -197,16 +198,17 @@ impl Core {
     /// thousands of deadlines may pass at once.
     #[must_use = "these are certain to have no effect, the others are not"]
     pub fn cancel(&mut self, ids: &[ProposalId]) -> Vec<ProposalId> {
-        let p = &mut self.proposals;
+        let proposals = &mut self.proposals;
         for id in ids {
-            p.forwarded.remove(*id);
-            p.positions.forget(*id);
+            proposals.forwarded.remove(*id);
+            proposals.positions.forget(*id);
         }
 
         let mut certain = Vec::new();
-        if !(ids.is_empty() || p.waiting.is_empty() && p.changes.is_empty()) {
+        let has_queued = !proposals.waiting.is_empty() || !proposals.changes.is_empty();
+        if has_queued && !ids.is_empty() {
             let ids: BTreeSet<&ProposalId> = ids.iter().collect();
-            for queue in [&mut p.waiting, &mut p.changes] {
+            for queue in [&mut proposals.waiting, &mut proposals.changes] {
                 queue.retain(|queued| {
                     let cancelled = queued.from == 0 && ids.contains(&queued.forward.id);
                     if cancelled {
@@ -222,8 +224,9 @@ impl Core {
 
     /// Refuses every proposal that was not appended or forwarded yet.
     pub fn refuse_waiting(&mut self, error: &ProposeError) {
-        let p = &mut self.proposals;
-        let waiting: Vec<Queued> = p.waiting.drain(..).chain(p.changes.drain(..)).collect();
+        let proposals = &mut self.proposals;
+        let waiting: Vec<Queued> =
+            proposals.waiting.drain(..).chain(proposals.changes.drain(..)).collect();
         for queued in waiting {
             self.refuse(&queued, error.clone());
         }
@@ -261,43 +264,52 @@ impl Core {
     /// Appends the waiting proposals if this node leads, else forwards them to the leader.
     pub(super) fn flush_proposals(&mut self) {
         self.refuse_without_space(); // a full disk refuses commands (O50)
-        let p = &self.proposals;
-        if p.waiting.is_empty() && p.changes.is_empty() && !p.forwarded.has_overdue() {
+        let proposals = &self.proposals;
+        if proposals.waiting.is_empty()
+            && proposals.changes.is_empty()
+            && !proposals.forwarded.has_overdue()
+        {
             return;
         }
 
-        let raft = &self.raw.raft;
-        if raft.state == StateRole::Leader {
+        if self.raw.raft.state == StateRole::Leader {
             self.append_waiting();
             self.append_changes();
-            return;
+        } else {
+            self.forward_waiting();
         }
+    }
 
-        let (id, leader, term) = (raft.id, raft.leader_id, raft.term);
-        if std::mem::take(&mut self.proposals.has_bound) {
+    /// Sends the overdue forwards and the waiting proposals to the leader, as far as there are free slots.
+    fn forward_waiting(&mut self) {
+        let leader = self.raw.raft.leader_id;
+        let term = self.raw.raft.term;
+
+        let has_bound = std::mem::take(&mut self.proposals.has_bound);
+        if has_bound {
             // Proposals that were forwarded while this node led are refused at once, so that their senders can try the
             // new leader.
-            let error = ProposeError::NotLeader { asked: id, leader };
+            let error = ProposeError::NotLeader { asked: self.raw.raft.id, leader };
             self.refuse_matching(&error, |queued| queued.bound);
         }
 
-        let p = &mut self.proposals;
-        if leader == 0 || p.deposed == (leader, term) {
+        let proposals = &mut self.proposals;
+        if leader == 0 || proposals.deposed == (leader, term) {
             return;
         }
 
-        let mut free_slots = p.forwarded.free_slots((leader, term));
+        let mut free_slots = proposals.forwarded.free_slots((leader, term));
         // Uses half of the free slots, so that proposals that are lost each time do not block the others.
         for _ in 0..free_slots.div_ceil(2) {
-            let Some(forward) = p.forwarded.send_again(self.lease.now) else { break };
+            let Some(forward) = proposals.forwarded.send_again(self.lease.now) else { break };
             self.events.push_back(Event::Forward { to: leader, forward });
             free_slots -= 1;
         }
 
-        let free_slots = free_slots.min(p.waiting.len());
-        for queued in p.waiting.drain(..free_slots).chain(p.changes.drain(..)) {
+        let free_slots = free_slots.min(proposals.waiting.len());
+        for queued in proposals.waiting.drain(..free_slots).chain(proposals.changes.drain(..)) {
             let forward = Forward { term, ..queued.forward };
-            p.forwarded.send(forward.clone(), self.lease.now);
+            proposals.forwarded.send(forward.clone(), self.lease.now);
             self.events.push_back(Event::Forward { to: leader, forward });
         }
     }
@@ -326,21 +338,27 @@ impl Core {
                 return;
             }
 
-            let (mut bytes, mut count) = (0, 0);
-            for queued in self.proposals.waiting.iter().take(MAX_BATCH) {
-                bytes += queued.forward.data.len() as u64;
-                if count > 0 && bytes > self.max_msg_bytes {
-                    break;
-                }
-                count += 1;
-            }
-
+            let count = self.next_batch_len();
             let mut batch = std::mem::take(&mut self.proposals.batch);
             batch.extend(self.proposals.waiting.drain(..count));
             self.append(&mut batch);
             batch.clear();
             self.proposals.batch = batch;
         }
+    }
+
+    /// How many of the waiting proposals fit into one message; at least one, if any waits.
+    fn next_batch_len(&self) -> usize {
+        let mut bytes = 0;
+        let mut count = 0;
+        for queued in self.proposals.waiting.iter().take(MAX_BATCH) {
+            bytes += queued.forward.data.len() as u64;
+            if count > 0 && bytes > self.max_msg_bytes {
+                break;
+            }
+            count += 1;
+        }
+        count
     }
 
     /// With `learners_trail_leader`, whether the log has a conf change that is not in effect yet. The old voters could
@@ -351,9 +369,10 @@ impl Core {
             return false;
         }
         // A new leader assumes a pending change, so the log has to confirm it.
-        let is_change = |entry: &Entry| entry.get_entry_type() != EntryType::EntryNormal;
-        self.raw.store().last_change(self.applied + 1..raft.pending_conf_index + 1).is_some()
-            || raft.raft_log.unstable.entries.iter().any(is_change)
+        let unapplied = self.applied + 1..raft.pending_conf_index + 1;
+        let unstable = &raft.raft_log.unstable.entries;
+        self.raw.store().last_change(unapplied).is_some()
+            || unstable.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal)
     }
 
     /// Appends conf changes one at a time, each when the one before is applied.
@@ -391,16 +410,7 @@ impl Core {
     }
 
     fn append(&mut self, batch: &mut Vec<Queued>) {
-        if batch.iter().any(|queued| self.is_for_this_term(queued).is_err()) {
-            let (raft, taken) = (&self.raw.raft, std::mem::take(batch));
-            let error = ProposeError::NotLeader { asked: raft.id, leader: raft.leader_id };
-            for queued in taken {
-                match self.is_for_this_term(&queued) {
-                    Ok(()) => batch.push(queued),
-                    Err(_) => self.refuse(&queued, error.clone()),
-                }
-            }
-        }
+        self.refuse_other_terms(batch);
         if batch.is_empty() {
             return; // raft-rs panics over a proposal without entries
         }
@@ -434,11 +444,27 @@ impl Core {
         }
     }
 
+    /// Refuses the proposals of `batch` that are bound to another term, and leaves the others in it.
+    fn refuse_other_terms(&mut self, batch: &mut Vec<Queued>) {
+        if batch.iter().all(|queued| self.is_for_this_term(queued).is_ok()) {
+            return;
+        }
+
+        let raft = &self.raw.raft;
+        let error = ProposeError::NotLeader { asked: raft.id, leader: raft.leader_id };
+        for queued in std::mem::take(batch) {
+            match self.is_for_this_term(&queued) {
+                Ok(()) => batch.push(queued),
+                Err(_) => self.refuse(&queued, error.clone()),
+            }
+        }
+    }
+
     /// Refuses some of the waiting proposals, and keeps the order of the others.
     fn refuse_matching(&mut self, error: &ProposeError, is_refused: fn(&Queued) -> bool) {
-        let p = &mut self.proposals;
+        let proposals = &mut self.proposals;
         let mut refused = Vec::new();
-        for queue in [&mut p.waiting, &mut p.changes] {
+        for queue in [&mut proposals.waiting, &mut proposals.changes] {
             let (matching, others): (Vec<_>, Vec<_>) = queue.drain(..).partition(is_refused);
             queue.extend(others);
             refused.extend(matching);
@@ -462,8 +488,8 @@ impl Core {
             return self.events.push_back(Event::Refused { id, error });
         }
 
-        let (term, reason) = (forward.term, reason_of(&error));
-        let reply = ForwardReply::Refused { id, term, reason };
+        let reason = reason_of(&error);
+        let reply = ForwardReply::Refused { id, term: forward.term, reason };
         if !matches!(reason, ForwardRefusal::NotLeader { .. }) {
             self.proposals.remember(forward, Some(reply.clone()));
         }

@@ -63,8 +63,8 @@ impl Core {
             return;
         }
 
-        let (certain, last_index) =
-            (remembered.must_reach(self.raw.raft.term), self.pipeline.synced_index());
+        let certain = remembered.must_reach(self.raw.raft.term);
+        let last_index = self.pipeline.synced_index();
         if self.is_driven() && last_index < certain {
             self.note_lost_entries(certain, last_index, fellow);
         }
@@ -90,7 +90,8 @@ impl Core {
 
     pub(super) fn note_divergence(&mut self) {
         let commit = self.raw.raft.raft_log.committed;
-        let (last_index, verdict) = (self.log_bounds().1, Some(Verdict::Diverged { commit }));
+        let (_, last_index) = self.log_bounds();
+        let verdict = Some(Verdict::Diverged { commit });
         self.quarantine(Quarantine { commit, last_index, verdict });
     }
 
@@ -106,9 +107,12 @@ impl Core {
     /// leader may hold entries that were replaced.
     pub(super) fn check_divergence(&mut self, request: &Message) -> Result<(), Refused> {
         let raft = &self.raw.raft;
+        if request.term < raft.term {
+            return Ok(());
+        }
+
         let commit = raft.raft_log.committed;
         let (is_other, is_proof) = match request.get_msg_type() {
-            _ if request.term < raft.term => return Ok(()),
             MessageType::MsgAppend if request.index <= commit => {
                 let last = request.entries.iter().take_while(|entry| entry.index <= commit).last();
                 let (index, term) = last
@@ -146,9 +150,11 @@ impl Core {
     /// the last committed entry decides, and no older one has to be read.
     fn contradicts(&self, index: u64, term: u64) -> bool {
         let log = &self.raw.raft.raft_log;
-        index <= log.committed
-            && log
-                .term(log.committed)
-                .is_ok_and(|own| term > own || index == log.committed && term < own)
+        if index > log.committed {
+            return false;
+        }
+
+        let Ok(own) = log.term(log.committed) else { return false };
+        if index == log.committed { term != own } else { term > own }
     }
 }

@@ -46,10 +46,12 @@ impl Core {
 
         let (confirmed, newest) = self.confirmed_and_newest();
         for heartbeat in self.raw.raft.msgs.split_off(first) {
-            let new = || FollowerRounds { answered: confirmed, ..FollowerRounds::default() };
-            let follower = self.reads.followers.entry(heartbeat.to).or_insert_with(new);
+            let follower = self.reads.followers.entry(heartbeat.to).or_insert_with(|| {
+                FollowerRounds { answered: confirmed, ..FollowerRounds::default() }
+            });
             if is_retry || follower.may_send(confirmed) {
-                (follower.sent, follower.withheld) = (newest, None);
+                follower.sent = newest;
+                follower.withheld = None;
                 self.raw.raft.msgs.push(heartbeat);
             } else {
                 follower.withheld = Some(heartbeat);
@@ -81,12 +83,14 @@ impl Core {
             follower.sent = 0; // a tick's heartbeat has arrived, so an unanswered one counts as lost
         }
 
-        if follower.may_send(confirmed)
-            && let Some(heartbeat) = follower.withheld.take()
-            && confirmed.max(follower.answered) < newest
-        {
-            follower.sent = newest;
-            self.raw.raft.msgs.push(heartbeat);
+        if follower.may_send(confirmed) {
+            let withheld = follower.withheld.take();
+            if let Some(heartbeat) = withheld
+                && confirmed.max(follower.answered) < newest
+            {
+                follower.sent = newest;
+                self.raw.raft.msgs.push(heartbeat);
+            }
         }
         is_only_for_reads
     }

@@ -90,8 +90,10 @@ impl Reads {
 
     /// Ends the rounds that began no later than an answered try. The answer to the latest try serves them all (O2).
     pub(super) fn confirmed(&mut self, states: &[ReadState]) -> Option<ReadsConfirmed> {
-        let own = |state: &ReadState| Some((self.number_of(&state.request_ctx)?, state.index));
-        let (attempt, index) = states.iter().filter_map(own).max()?;
+        let own_tries = states
+            .iter()
+            .filter_map(|state| Some((self.number_of(&state.request_ctx)?, state.index)));
+        let (attempt, index) = own_tries.max()?;
 
         let count = self.rounds.partition_point(|round| round.first_try <= attempt);
         let mut ended = self.rounds.drain(..count).map(|round| round.tokens);
@@ -151,8 +153,10 @@ impl Core {
             return None;
         }
 
-        let (oldest, newest) = (rounds.first()?.begun, rounds.last()?.begun);
-        newest.checked_add(MIN_INTERVAL.max(newest.saturating_sub(oldest) / ROUNDS_PER_TRIP))
+        let oldest = rounds.first()?.begun;
+        let newest = rounds.last()?.begun;
+        let interval = MIN_INTERVAL.max(newest.saturating_sub(oldest) / ROUNDS_PER_TRIP);
+        newest.checked_add(interval)
     }
 
     /// Starts or repeats a round if one is due. The round waits while there is no leader, or while this leader has not
@@ -161,18 +165,24 @@ impl Core {
         let now = self.lease.now;
         let overlaps = self.next_read_round().is_some_and(|due| due <= now);
         let reads = &mut self.reads;
-        let is_first = reads.rounds.is_empty() && (!reads.waiting.is_empty() || reads.renewal);
+        let is_wanted = !reads.waiting.is_empty() || reads.renewal;
+        let is_first = reads.rounds.is_empty() && is_wanted;
         let is_new = is_first || overlaps;
         let is_retry = !reads.rounds.is_empty() && reads.retry_in == 0;
-
-        let raft = &self.raw.raft;
-        let leads = raft.state == StateRole::Leader;
-        if !(is_new || is_retry) || raft.leader_id == 0 || (leads && !raft.commit_to_current_term())
-        {
+        if !is_new && !is_retry {
             return;
         }
 
-        (reads.renewal, reads.retry_in) = (false, reads.retry_ticks);
+        let raft = &self.raw.raft;
+        if raft.leader_id == 0 {
+            return;
+        }
+        if raft.state == StateRole::Leader && !raft.commit_to_current_term() {
+            return;
+        }
+
+        reads.renewal = false;
+        reads.retry_in = reads.retry_ticks;
         reads.tries += 1;
         reads.retries += u64::from(is_retry);
         if is_new {
@@ -180,7 +190,8 @@ impl Core {
             reads.rounds.push(Round { tokens, first_try: reads.tries, begun: now });
         }
 
-        let (context, first_message) = (reads.context(reads.tries), raft.msgs.len());
+        let context = reads.context(reads.tries);
+        let first_message = raft.msgs.len();
         self.lease_asked(&context);
         self.raw.read_index(context);
         self.limit_heartbeats(first_message, is_retry);

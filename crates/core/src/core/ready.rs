@@ -28,7 +28,7 @@ use std::sync::Arc;
 use oarlock_logstore::{LogError, SnapshotMark, convert};
 use oarlock_wire::{SnapshotHead, is_command};
 use raft::StateRole;
-use raft::eraftpb::{Entry, Snapshot};
+use raft::eraftpb::{Entry, HardState, Snapshot};
 
 use super::{Core, batches};
 use crate::effects::{AfterPersist, ApplyStage, Effects, Now, Persist, Restore, RoleChange};
@@ -101,27 +101,15 @@ impl Core {
             "only a leader speaks before it has written (O4)"
         );
 
-        // raft-rs reads snapshot, entries and hard state through `Storage` from now on, before they are written.
-        let view = self.raw.mut_store();
-        if let Some(mark) = &install {
-            view.install(mark.clone());
-            self.rises.replace();
-        }
-        view.append_shared(&entries)?;
-        let notable = without_repeated_commands(&entries);
-        self.rises.append(notable);
-        self.ids.append(notable);
-        self.chosen.append(&entries, self.pipeline.commit);
-        if let Some(hard_state) = &hard_state {
-            view.set_hard_state(hard_state.clone());
-        }
+        self.extend_view(install.as_ref(), &entries, hard_state.as_ref())?;
 
         // The messages carry the history id (M11).
         for message in now.messages.iter_mut().chain(&mut persisted_messages) {
             self.stamp(message);
         }
 
-        let (commits_change, commit_before) = (self.has_committed_change(), self.pipeline.commit);
+        let commits_change = self.has_committed_change();
+        let commit_before = self.pipeline.commit;
         // A new commit index is written at once, without a sync. Leaving it to the next write is a little faster, but a
         // killed member would then restart without entries that it had applied, and lack them until it has a leader
         // again.
@@ -148,6 +136,32 @@ impl Core {
         // These wait until raft-rs has heard of the write (O7, O16).
         let after_persist = AfterPersist { number, messages, await_change, restore };
         Ok(Effects { now, persist, after_persist, apply })
+    }
+
+    /// Makes the snapshot, the entries and the hard state of a Ready readable. raft-rs reads them through `Storage`
+    /// from now on, before they are written.
+    fn extend_view(
+        &mut self,
+        install: Option<&SnapshotMark>,
+        entries: &Arc<Vec<Entry>>,
+        hard_state: Option<&HardState>,
+    ) -> Result<(), LogError> {
+        let view = self.raw.mut_store();
+        if let Some(mark) = install {
+            view.install(mark.clone());
+            self.rises.replace();
+        }
+
+        view.append_shared(entries)?;
+        let notable = without_repeated_commands(entries);
+        self.rises.append(notable);
+        self.ids.append(notable);
+        self.chosen.append(entries, self.pipeline.commit);
+
+        if let Some(hard_state) = hard_state {
+            view.set_hard_state(hard_state.clone());
+        }
+        Ok(())
     }
 
     /// A snapshot is installed only when no write and no apply is under way (O17).

@@ -39,9 +39,10 @@ impl Core {
         loop {
             let wish = self.raw.mut_store().take_snapshot_wish()?;
             self.note_restoring(wish.to, false);
-            if !self.has_own_data()
-                || self.raw.store().offer_for(wish.to, wish.request_index).is_none()
-            {
+
+            let is_served = self.has_own_data()
+                && self.raw.store().offer_for(wish.to, wish.request_index).is_some();
+            if !is_served {
                 return Some(wish);
             }
         }
@@ -127,10 +128,9 @@ impl Core {
         let followers = if self.has_own_data() { self.matched_peers() } else { BTreeMap::new() };
         let active =
             followers.into_iter().filter(|(id, matched)| *matched > 0 && self.is_active(*id));
-        positions
-            .chain(active.filter_map(|(id, _)| self.position(id)))
-            .filter(|index| fits(*index))
-            .min()
+        let active_positions = active.filter_map(|(id, _)| self.position(id));
+
+        positions.chain(active_positions).filter(|index| fits(*index)).min()
     }
 
     /// The index of the offered snapshot, if the log continues it.
@@ -142,12 +142,9 @@ impl Core {
     /// keeps its own data: the file may then be removed if a newer head is marked, and otherwise be replaced by a head.
     pub fn withdraw_unneeded_content(&mut self) -> Option<u64> {
         let index = self.offered_snapshot()?;
-        let is_sent = self
-            .raw
-            .raft
-            .prs()
-            .iter()
-            .any(|(_, progress)| progress.state == ProgressState::Snapshot);
+        let progresses = self.raw.raft.prs();
+        let is_sent =
+            progresses.iter().any(|(_, progress)| progress.state == ProgressState::Snapshot);
         let is_awaited =
             self.usable_offer().is_some() && self.restore_positions().any(|at| at.is_none());
         if is_sent || is_awaited {

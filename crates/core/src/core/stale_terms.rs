@@ -25,8 +25,13 @@ impl Core {
         }
 
         let reject = kind == MessageType::MsgRequestPreVoteResponse;
-        let (from, to, term) = (raft.id, message.from, raft.term);
-        let mut answer = Message { from, to, term, reject, ..Message::default() };
+        let mut answer = Message {
+            from: raft.id,
+            to: message.from,
+            term: raft.term,
+            reject,
+            ..Message::default()
+        };
         answer.set_msg_type(kind);
         raft.msgs.push(answer);
         true

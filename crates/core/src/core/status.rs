@@ -26,33 +26,14 @@ impl Core {
     pub fn status(&self) -> Status {
         let raft = &self.raw.raft;
         let Vitals { term, role, leader, commit, applied, .. } = self.vitals();
-        let ids = |ids: &BTreeSet<u64>| ids.iter().copied().collect();
-
         let mut peers: Vec<PeerStatus> = Vec::new();
         if role == Role::Leader {
-            peers.extend(raft.prs().iter().map(|(id, progress)| {
-                let (inflight, inflight_bytes) = self.inflight.of(*id);
-                PeerStatus {
-                    id: *id,
-                    matched: progress.matched,
-                    next: progress.next_idx,
-                    state: match progress.state {
-                        raft::ProgressState::Probe => PeerState::Probe,
-                        raft::ProgressState::Replicate => PeerState::Replicate,
-                        raft::ProgressState::Snapshot => PeerState::Snapshot,
-                    },
-                    recently_active: progress.recent_active || *id == raft.id,
-                    inflight,
-                    inflight_bytes,
-                    snapshot: progress.pending_snapshot,
-                    promise_ms: self.lease.promise_of(*id),
-                    stuck_ms: self.stuck.since(*id).map_or(0, |since| since.as_millis() as u64),
-                }
-            }));
+            peers.extend(raft.prs().iter().map(|(id, progress)| self.peer_status(*id, progress)));
             peers.sort_unstable_by_key(|peer| peer.id);
         }
 
         let (first_index, last_index) = self.log_bounds();
+        let learners = self.configuration.learners() | self.configuration.learners_next();
         Status {
             cluster_id: self.cluster.id(),
             id: raft.id,
@@ -67,9 +48,9 @@ impl Core {
             first_index,
             last_index,
             snapshot_index: self.snapshot_index(),
-            voters: ids(self.configuration.voters()),
-            voters_outgoing: ids(self.configuration.voters_outgoing()),
-            learners: ids(&(self.configuration.learners() | self.configuration.learners_next())),
+            voters: ascending(self.configuration.voters()),
+            voters_outgoing: ascending(self.configuration.voters_outgoing()),
+            learners: ascending(&learners),
             peers,
             quarantined: self.quarantined,
             promise_ms: self.lease.promise_of(raft.id),
@@ -79,4 +60,28 @@ impl Core {
             ..Status::default()
         }
     }
+
+    fn peer_status(&self, id: u64, progress: &raft::Progress) -> PeerStatus {
+        let (inflight, inflight_bytes) = self.inflight.of(id);
+        PeerStatus {
+            id,
+            matched: progress.matched,
+            next: progress.next_idx,
+            state: match progress.state {
+                raft::ProgressState::Probe => PeerState::Probe,
+                raft::ProgressState::Replicate => PeerState::Replicate,
+                raft::ProgressState::Snapshot => PeerState::Snapshot,
+            },
+            recently_active: progress.recent_active || id == self.raw.raft.id,
+            inflight,
+            inflight_bytes,
+            snapshot: progress.pending_snapshot,
+            promise_ms: self.lease.promise_of(id),
+            stuck_ms: self.stuck.since(id).map_or(0, |since| since.as_millis() as u64),
+        }
+    }
+}
+
+fn ascending(ids: &BTreeSet<u64>) -> Vec<u64> {
+    ids.iter().copied().collect()
 }

@@ -4,7 +4,7 @@
 
 use oarlock_wire::levels::HISTORY;
 use raft::eraftpb::{Message, MessageType};
-use raft::{ProgressState, StateRole};
+use raft::{Progress, ProgressState, StateRole};
 
 use super::Core;
 
@@ -40,39 +40,16 @@ impl Core {
             return;
         }
 
-        let Self { raw, support, activity, .. } = self;
-        let raft = &mut raw.raft;
-        let (term, timeout) = (raft.term, raft.election_timeout());
-        let had_support = |id: u64| support.is_supporter(id, term);
-
         let mut is_majority = false;
-        if raft.state == StateRole::Leader {
-            is_majority = has_quorum(raft, supporters);
-            let mut has_lost = false;
-            for (id, progress) in raft.mut_prs().iter_mut() {
-                let is_lost = silent.contains(id) && had_support(*id);
-                progress.recent_active =
-                    supporters.contains(id) || progress.recent_active && !is_lost;
-                if is_lost {
-                    activity.forget(*id);
-                    has_lost = true;
-                }
-            }
-            if has_lost && !is_majority {
-                // The peers have been silent for a timeout already, so check-quorum runs after one more round of
-                // heartbeats.
-                raft.election_elapsed = raft.election_elapsed.max(timeout - 2);
-            }
+        if self.raw.raft.state == StateRole::Leader {
+            is_majority = has_quorum(&self.raw.raft, supporters);
+            self.support_leader(supporters, silent, is_majority);
         } else {
-            let leader = raft.leader_id;
-            if leader == 0 || supporters.contains(&leader) {
-                raft.election_elapsed = 0;
-            } else if had_support(leader) || raft.election_elapsed + 1 >= timeout {
-                raft.become_follower(term, 0);
-            }
+            self.support_follower(supporters);
         }
 
-        support.term = term;
+        let support = &mut self.support;
+        support.term = self.raw.raft.term;
         supporters.clone_into(&mut support.supporters);
         silent.clone_into(&mut support.silent);
         support.is_majority = is_majority;
@@ -80,11 +57,50 @@ impl Core {
         support.has_preferred = voters.any(|id| self.cluster.profile(*id).priority() > 0);
     }
 
+    /// Counts a leader's supporters as active, and no longer those whose hosts have fallen silent.
+    fn support_leader(&mut self, supporters: &[u64], silent: &[u64], is_majority: bool) {
+        let raft = &mut self.raw.raft;
+        let term = raft.term;
+
+        let mut has_lost = false;
+        for (id, progress) in raft.mut_prs().iter_mut() {
+            let is_lost = silent.contains(id) && self.support.is_supporter(*id, term);
+            let stays_active = progress.recent_active && !is_lost;
+            progress.recent_active = supporters.contains(id) || stays_active;
+            if is_lost {
+                self.activity.forget(*id);
+                has_lost = true;
+            }
+        }
+
+        if has_lost && !is_majority {
+            // The peers have been silent for a timeout already, so check-quorum runs after one more round of
+            // heartbeats.
+            raft.election_elapsed = raft.election_elapsed.max(raft.election_timeout() - 2);
+        }
+    }
+
+    /// Restarts a follower's election timeout, or lets the follower forget a leader that no longer supports it.
+    fn support_follower(&mut self, supporters: &[u64]) {
+        let raft = &mut self.raw.raft;
+        let leader = raft.leader_id;
+        if leader == 0 || supporters.contains(&leader) {
+            raft.election_elapsed = 0;
+            return;
+        }
+
+        let had_support = self.support.is_supporter(leader, raft.term);
+        if had_support || raft.election_elapsed + 1 >= raft.election_timeout() {
+            raft.become_follower(raft.term, 0);
+        }
+    }
+
     /// Whether ticks may be postponed for as long as entries keep coming: the node has [support](Self::handle_support),
     /// and nothing is under way whose timeout is counted in ticks, or that needs the answers to heartbeats.
     #[must_use]
     pub fn is_steady(&self) -> bool {
-        let (raft, support) = (&self.raw.raft, &self.support);
+        let raft = &self.raw.raft;
+        let support = &self.support;
         let is_sound = self.is_driven()
             && support.term == raft.term
             && !self.installing()
@@ -101,13 +117,6 @@ impl Core {
                 && !self.cluster.awaits_promotion(raft.id);
         }
 
-        let replicates = |(id, progress): (&u64, &raft::Progress)| {
-            *id == raft.id
-                || support.silent.contains(id)
-                || support.supporters.contains(id)
-                    && progress.state == ProgressState::Replicate
-                    && !self.stuck.is_watched(*id, progress.matched)
-        };
         is_sound
             && support.is_majority
             && !support.has_preferred
@@ -115,27 +124,39 @@ impl Core {
             && self.proposals.caught_up.is_empty()
             && raft.lead_transferee.is_none()
             && raft.pending_read_count() == 0
-            && raft.prs().iter().all(replicates)
+            && raft.prs().iter().all(|(id, progress)| self.is_steady_peer(*id, progress))
+    }
+
+    /// Whether a member needs no heartbeats while entries keep coming.
+    fn is_steady_peer(&self, id: u64, progress: &Progress) -> bool {
+        if self.is_self_or_silent(id) {
+            return true;
+        }
+        self.support.supporters.contains(&id)
+            && progress.state == ProgressState::Replicate
+            && !self.stuck.is_watched(id, progress.matched)
+    }
+
+    fn is_self_or_silent(&self, id: u64) -> bool {
+        id == self.raw.raft.id || self.support.silent.contains(&id)
     }
 
     /// As [`handle_tick`](Self::handle_tick), while entries keep coming. A [steady](Self::is_steady) leader sends no
     /// heartbeats if each follower has acknowledged entries since the last tick.
     pub fn handle_busy_tick(&mut self) {
         let raft = &self.raw.raft;
-        let is_heard = |(id, progress): (&u64, &raft::Progress)| {
-            *id == raft.id
-                || self.support.silent.contains(id)
-                || self.stuck.has_advanced(*id, progress.matched)
-        };
         // Earlier versions say only in answers to heartbeats that they could not lead.
         let is_quiet = self.rises.applied().library >= HISTORY
             && self.is_steady()
-            && raft.prs().iter().all(is_heard);
+            && raft.prs().iter().all(|(id, progress)| {
+                self.is_self_or_silent(*id) || self.stuck.has_advanced(*id, progress.matched)
+            });
 
         let before = raft.msgs.len();
         self.handle_tick();
         if is_quiet {
-            let is_heartbeat = |it: &mut Message| it.get_msg_type() == MessageType::MsgHeartbeat;
+            let is_heartbeat =
+                |message: &mut Message| message.get_msg_type() == MessageType::MsgHeartbeat;
             self.raw.raft.msgs.extract_if(before.., is_heartbeat).for_each(drop);
         }
     }
@@ -144,23 +165,14 @@ impl Core {
     /// leader ignores followers on `silent` hosts.
     #[must_use]
     pub fn is_idle(&self, silent: &[u64]) -> bool {
-        let (raft, supporters) = (&self.raw.raft, &self.support.supporters);
-        let (committed, last) = (raft.raft_log.committed, raft.raft_log.last_index());
-        let is_settled = self.is_driven()
-            && !self.installing()
-            && !self.raw.has_ready()
-            && self.pipeline.is_empty()
-            && self.applied >= committed
-            && self.proposals.is_idle()
-            && self.reads.is_idle()
-            && self.events.is_empty()
-            && !self.stall.is_stalled()
-            && !self.full_disk.is_searching()
-            && !self.is_bound(); // a promise is counted in ticks
-        if !is_settled {
+        if !self.has_no_work() {
             return false;
         }
 
+        let raft = &self.raw.raft;
+        let supporters = &self.support.supporters;
+        let committed = raft.raft_log.committed;
+        let last = raft.raft_log.last_index();
         if raft.leader_id == 0 {
             // A priority expires by ticks. Until then, it may keep every candidate from winning (M7).
             return self.cluster.profile(raft.id).priority() == 0;
@@ -173,19 +185,36 @@ impl Core {
                 && !self.cluster.awaits_promotion(raft.id);
         }
 
-        let needs_nothing = |(id, progress): (&u64, &raft::Progress)| {
-            let has_all = progress.matched == last
-                && progress.committed_index >= committed
-                && progress.state != ProgressState::Snapshot;
-            *id == raft.id || silent.contains(id) || supporters.contains(id) && has_all
-        };
+        let mut peers = raft.prs().iter().filter(|(id, _)| **id != raft.id && !silent.contains(id));
         committed == last
             && raft.lead_transferee.is_none()
             && raft.pending_read_count() == 0
-            && raft.prs().iter().all(needs_nothing)
+            && peers.all(|(id, progress)| supporters.contains(id) && has_all(progress, last, committed))
             && !self.stuck.has_any() // only a tick ends that report (H24)
             && has_quorum(raft, supporters)
     }
+
+    /// Whether nothing is under way on this node itself, whatever its role.
+    fn has_no_work(&self) -> bool {
+        self.is_driven()
+            && !self.installing()
+            && !self.raw.has_ready()
+            && self.pipeline.is_empty()
+            && self.applied >= self.raw.raft.raft_log.committed
+            && self.proposals.is_idle()
+            && self.reads.is_idle()
+            && self.events.is_empty()
+            && !self.stall.is_stalled()
+            && !self.full_disk.is_searching()
+            && !self.is_bound() // a promise is counted in ticks
+    }
+}
+
+/// Whether a follower has the log up to `last`, and knows the commit index `committed`.
+fn has_all(progress: &Progress, last: u64, committed: u64) -> bool {
+    progress.matched == last
+        && progress.committed_index >= committed
+        && progress.state != ProgressState::Snapshot
 }
 
 fn has_quorum(raft: &raft::Raft<crate::LogView>, supporters: &[u64]) -> bool {

@@ -76,6 +76,27 @@ impl Core {
     }
 
     fn tick(&mut self) {
+        self.tick_raft();
+
+        if let Some(longest) = self.lease.tick() {
+            self.events.push_back(Event::PromisesKept { longest });
+        }
+
+        self.tick_stall();
+        self.tick_apply_stall();
+        self.tick_full_disk();
+        self.tick_stuck();
+        self.tick_reads();
+        self.proposals.forwarded.tick(self.lease.now);
+        self.tick_priorities();
+        self.tick_future_voter();
+        self.tick_promotions();
+        self.tick_restoring();
+        self.tick_disputes();
+    }
+
+    /// Ticks raft-rs, with an election timeout from the core's own generator.
+    fn tick_raft(&mut self) {
         let raft = &self.raw.raft;
         let lone = raft.state == StateRole::Follower && raft.promotable() && self.is_sole_voter();
         if lone && raft.leader_id == 0 && !self.must_not_campaign() {
@@ -107,22 +128,6 @@ impl Core {
         if raft.state != StateRole::Leader && raft.election_elapsed == 0 {
             self.ticks.basis = None; // it campaigned, perhaps again in the same role
         }
-
-        if let Some(longest) = self.lease.tick() {
-            self.events.push_back(Event::PromisesKept { longest });
-        }
-
-        self.tick_stall();
-        self.tick_apply_stall();
-        self.tick_full_disk();
-        self.tick_stuck();
-        self.tick_reads();
-        self.proposals.forwarded.tick(self.lease.now);
-        self.tick_priorities();
-        self.tick_future_voter();
-        self.tick_promotions();
-        self.tick_restoring();
-        self.tick_disputes();
     }
 
     /// Starts an election now. Does nothing if this node must not campaign: it is no voter, a snapshot or a conf change

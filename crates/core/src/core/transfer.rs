@@ -136,10 +136,14 @@ impl Core {
     /// Repeats `MsgTimeoutNow` when the target of a transfer answers a heartbeat. raft-rs sends it once, and a member
     /// ignores it while it has a conf change to apply, such as its own recent promotion.
     pub(super) fn repeat_transfer(&mut self, message: &Message) {
-        let (raft, from) = (&mut self.raw.raft, message.from);
+        let raft = &mut self.raw.raft;
+        let from = message.from;
         if raft.lead_transferee == Some(from)
             && message.get_msg_type() == MessageType::MsgHeartbeatResponse
-            && raft.prs().get(from).is_some_and(|it| it.matched == raft.raft_log.last_index())
+            && raft
+                .prs()
+                .get(from)
+                .is_some_and(|progress| progress.matched == raft.raft_log.last_index())
         {
             raft.send_timeout_now(from);
         }
@@ -161,21 +165,31 @@ impl Core {
         if raft.state != StateRole::Leader {
             return None;
         }
-        let active = |id: &u64| raft.prs().get(*id).is_some_and(|pr| pr.recent_active);
-        let matched = |id: &u64| raft.prs().get(*id).map_or(0, |pr| pr.matched);
-        let fitness = |id: &u64| (self.priorities.can_lead(*id), matched(id));
-        let rank = |id: &u64| (self.priority_as_successor(*id), matched(id));
 
-        let voters = self.configuration.voters();
-        let is_candidate =
-            |id: &u64| *id != raft.id && eligible(*id) && !self.has_missed_transfer(*id);
-        let others = || voters.iter().copied().filter(is_candidate).rev();
-        let preferred = |id: &u64| self.is_active(*id) && self.priority_as_successor(*id) > 0;
-        if let Some(best) = others().filter(preferred).max_by_key(rank) {
-            return Some(best);
+        // Descending, because `max_by_key` returns the last of equal elements.
+        let voters = self.configuration.voters().iter().copied().rev();
+        let candidates =
+            voters.filter(|id| *id != raft.id && eligible(*id) && !self.has_missed_transfer(*id));
+        let active = candidates.clone().filter(|id| self.is_active(*id));
+
+        let preferred = active.clone().filter(|id| self.priority_as_successor(*id) > 0);
+        let best =
+            preferred.max_by_key(|id| (self.priority_as_successor(*id), self.matched_of(*id)));
+        if best.is_some() {
+            return best;
         }
 
-        let best = others().filter(active).max_by_key(fitness);
-        best.or_else(|| others().filter(|id| self.is_active(*id)).max_by_key(fitness))
+        let active_now = candidates
+            .filter(|id| raft.prs().get(*id).is_some_and(|progress| progress.recent_active));
+        self.fittest(active_now).or_else(|| self.fittest(active))
+    }
+
+    /// The member with the longest log, preferably one that could lead. Of equal ones, the last.
+    fn fittest(&self, ids: impl Iterator<Item = u64>) -> Option<u64> {
+        ids.max_by_key(|id| (self.priorities.can_lead(*id), self.matched_of(*id)))
+    }
+
+    fn matched_of(&self, id: u64) -> u64 {
+        self.raw.raft.prs().get(id).map_or(0, |progress| progress.matched)
     }
 }

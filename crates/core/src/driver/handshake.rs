@@ -94,21 +94,21 @@ impl LocalNode<'_> {
         let last_index = self.durable.max(self.vitals.commit);
         let mut hello = Hello { birth: self.birth, last_index, term, peer_urls };
 
-        let encode = |hello: &Hello| {
-            let bytes = extension.add_to(&Readable::add_to(hello, levels));
-            let bytes = Abilities::all().add_to(&bytes);
-            match self.summary {
-                Some(summary) if self.history.is_settled => summary.add_to(&bytes),
-                _ => bytes,
-            }
-        };
-
-        let bytes = encode(&hello);
+        let bytes = self.encode(&hello, &extension, levels);
         if bytes.len() <= Hello::MAX {
             return bytes;
         }
         hello.peer_urls.clear();
-        encode(&hello)
+        self.encode(&hello, &extension, levels)
+    }
+
+    fn encode(&self, hello: &Hello, extension: &HelloExtension, levels: Levels) -> Bytes {
+        let bytes = extension.add_to(&Readable::add_to(hello, levels));
+        let bytes = Abilities::all().add_to(&bytes);
+        match self.summary {
+            Some(summary) if self.history.is_settled => summary.add_to(&bytes),
+            _ => bytes,
+        }
     }
 }
 
@@ -150,13 +150,12 @@ pub fn check_hello(
     // A removal ends the peer, so it counts only within the peer's own history (M14).
     let is_foreign_removal = known.is_removed && is_settled && history != known.history.history;
     if known.history.conflicts_with(theirs) || is_foreign_removal {
-        let name = |state: HistoryState| state.history.map_or("none".into(), |it| it.to_string());
         return Err(Refusal::rejected(format!(
             "the two data directories are of different histories ({} on the refused member, {} on the other), because \
              the cluster was bootstrapped, restored or rescued twice: keep both directories, and replace the member \
              whose data is not wanted",
-            name(theirs),
-            name(known.history)
+            history_name(theirs),
+            history_name(known.history)
         )));
     }
 
@@ -173,6 +172,10 @@ pub fn check_hello(
         )));
     }
     Ok((hello, extension))
+}
+
+fn history_name(state: HistoryState) -> String {
+    state.history.map_or("none".into(), |history| history.to_string())
 }
 
 /// Refuses a peer that would apply the same changes of the members with other results.

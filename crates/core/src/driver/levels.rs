@@ -29,13 +29,16 @@ pub fn raise(
         return None;
     }
 
-    let is_present = |id| id == core.id() || is_connected(id);
-    let absent = absent_founders(config, core.cluster(), &core.known_births(), is_present);
+    let births = core.known_births();
+    let absent =
+        absent_founders(config, core.cluster(), &births, |id| id == core.id() || is_connected(id));
     let cap =
         absent.iter().map(|id| absent_founder_reads(gate, *id)).fold(Levels::ALL, Levels::lower);
 
-    let (members, now) = (&core.configuration().ids() - &absent, core.rises().in_log());
+    let members = &core.configuration().ids() - &absent;
+    let now = core.rises().in_log();
     let to = gate.rise(core.id(), &members, is_connected)?.lower(cap).higher(now);
+
     let has_risen = to != now && to.library > 0 && core.handle_rise(to);
     gate.follow(core.rises());
     has_risen.then_some(to)
@@ -49,14 +52,18 @@ pub fn absent_founders(
     births: &BTreeMap<u64, u64>,
     is_present: impl Fn(u64) -> bool,
 ) -> BTreeSet<u64> {
+    if config.wait_for_founders != Some(false) {
+        return BTreeSet::new();
+    }
+
     let voters = cluster.voters();
-    let is_absent = |voter: &&Member| {
-        let has_published = births.contains_key(&voter.id) || !voter.client_urls.is_empty();
-        config.wait_for_founders == Some(false)
-            && !voter.name.is_empty()
-            && !has_published
-            && !is_present(voter.id)
-    };
-    let absent: BTreeSet<_> = voters.clone().filter(is_absent).map(|voter| voter.id).collect();
+    let unpublished = voters.clone().filter(|voter| is_unpublished_founder(voter, births));
+    let absent: BTreeSet<_> =
+        unpublished.map(|voter| voter.id).filter(|id| !is_present(*id)).collect();
     if 2 * absent.len() < voters.count() { absent } else { BTreeSet::new() }
+}
+
+fn is_unpublished_founder(voter: &Member, births: &BTreeMap<u64, u64>) -> bool {
+    let has_published = births.contains_key(&voter.id) || !voter.client_urls.is_empty();
+    !voter.name.is_empty() && !has_published
 }

@@ -41,12 +41,12 @@ pub fn unknown_members(
     answers: &[Cluster],
     is_known: impl Fn(u64) -> bool,
 ) -> Vec<Member> {
-    let ours = || answers.iter().filter(|cluster| cluster.id() == id);
-    let is_removed = |member: u64| ours().any(|cluster| cluster.is_removed(member));
+    let ours = answers.iter().filter(|cluster| cluster.id() == id);
     let mut found: Vec<Member> = Vec::new();
-    for member in ours().flat_map(Cluster::members) {
+    for member in ours.clone().flat_map(Cluster::members) {
         let is_found = found.iter().any(|found| found.id == member.id);
-        if !is_found && !is_known(member.id) && !is_removed(member.id) {
+        let is_removed = ours.clone().any(|cluster| cluster.is_removed(member.id));
+        if !is_found && !is_known(member.id) && !is_removed {
             found.push(member.clone());
         }
     }

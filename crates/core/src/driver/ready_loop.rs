@@ -10,9 +10,10 @@
 //! O16).
 
 use oarlock_logstore::LogError;
-use raft::eraftpb::{Entry, Message, MessageType};
+use raft::eraftpb::{Entry, Message};
 
 use super::apply::MembersEntry;
+use crate::effects::is_acknowledgement;
 use crate::util::failpoint::fail_point;
 use crate::{
     AfterPersist, Core, Effects, Fetch, Held, MembersApplied, Persist, ReadsConfirmed, Restore,
@@ -62,8 +63,7 @@ pub trait Driver {
         hint: Self::WriteHint,
         ack: Message,
     ) -> Result<(), Self::Error> {
-        let (number, messages) = (persist.number, vec![ack]);
-        self.parts().1.hold(AfterPersist { number, messages, ..AfterPersist::default() });
+        self.parts().1.hold(AfterPersist::new(persist.number, vec![ack]));
         self.write(persist, hint)
     }
     /// Begins a read of the log.
@@ -141,22 +141,24 @@ fn carry_out<D: Driver>(driver: &mut D, mut effects: Effects) -> Result<(), D::E
 /// Takes a follower's acknowledgement of new entries out of a Ready, if it waits only for their sync (O7). The last
 /// acknowledgement supersedes earlier ones in the same Ready.
 fn take_writers_ack(driver: &mut impl Driver, effects: &mut Effects) -> Option<Message> {
-    let (Effects { now, persist, after_persist, .. }, (core, held)) = (effects, driver.parts());
+    let Effects { now, persist, after_persist, .. } = effects;
+    let (core, held) = driver.parts();
     let &Message { to, term, .. } = after_persist.messages.last()?;
-    let accepts = |it: &Message| {
-        it.get_msg_type() == MessageType::MsgAppendResponse
-            && !it.reject
-            && (it.to, it.term) == (to, term)
-    };
 
     let is_plain = !persist.entries.is_empty()
-        && after_persist.messages.iter().all(accepts)
+        && after_persist
+            .messages
+            .iter()
+            .all(|message| is_acknowledgement(message) && message.to == to && message.term == term)
         && held.is_empty()
         && after_persist.await_change.is_none()
         && now.role.is_none()
         && !core.installing()
         && !core.gone().contains(&to);
-    if is_plain { after_persist.messages.drain(..).max_by_key(|it| it.index) } else { None }
+    if !is_plain {
+        return None;
+    }
+    after_persist.messages.drain(..).max_by_key(|ack| ack.index)
 }
 
 fn hand_to_apply(driver: &mut impl Driver, entries: Vec<Entry>) {
@@ -200,7 +202,9 @@ fn release(driver: &mut impl Driver) {
         return;
     }
 
-    let (id, mut messages, mut restores) = (core.id(), Vec::new(), Vec::new());
+    let id = core.id();
+    let mut messages = Vec::new();
+    let mut restores = Vec::new();
     while let Some(mut stage) = held.pop_due(core.acknowledged(), core.change_applied()) {
         restores.extend(stage.restore);
         if messages.is_empty() {

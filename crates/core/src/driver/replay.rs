@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use oarlock_logstore::{LogStore, SnapshotStore};
 use oarlock_membership::{Cluster, UncommittedTail};
+use raft::eraftpb::Entry;
 
 use super::apply::{Action, Applier, Machine, Step};
 use super::handshake::supported_levels;
@@ -68,11 +69,14 @@ pub fn replay<S: StateMachine>(
     state: S,
     tail: UncommittedTail,
 ) -> Result<Replayed<S>, ReplayError> {
-    let (recovered, reader) = (inspect(store, snapshots)?, store.reader());
-    let (commit_index, last_index) = (recovered.hard_state.commit, recovered.last_index);
+    let recovered = inspect(store, snapshots)?;
+    let reader = store.reader();
+    let commit_index = recovered.hard_state.commit;
+    let last_index = recovered.last_index;
     let end = if tail == UncommittedTail::Keep { last_index } else { commit_index };
 
-    let (reads, needed) = (supported_levels(state.max_level()), recovered.cluster.levels());
+    let reads = supported_levels(state.max_level());
+    let needed = recovered.cluster.levels();
     if !reads.covers(needed) {
         return Err(NodeError::Level { index: recovered.applied(), needed, reads }.into());
     }
@@ -93,25 +97,13 @@ pub fn replay<S: StateMachine>(
     while applier.index() < end {
         // `inspect` has seen that no read comes back empty.
         let entries = reader.entries(applier.index() + 1, end + 1, CHUNK_BYTES);
-        for entry in entries.map_err(NodeError::Log)? {
-            let index = entry.index;
-            let action = applier.take(entry, |it| Ok::<_, NodeError>(it.apply_to(&mut core)))?;
-            let cluster = &applier.members().cluster;
-            machine.set_level(cluster.levels().machine);
-            let step = match action {
-                Action::Command(command) => Step::Command(command),
-                Action::Members { changed: true } => Step::Members(Arc::clone(cluster)),
-                _ => continue,
-            };
-            machine.step(step, false).map_err(|source| NodeError::Apply { index, source })?;
-        }
-        let index = applier.index();
-        machine.end_batch().map_err(|source| NodeError::Apply { index, source })?;
+        apply_batch(entries.map_err(NodeError::Log)?, &mut core, &mut applier, &mut machine)?;
     }
 
-    let last_term = match end == last_index {
-        true => applier.term(),
-        false => reader.term(last_index).map_err(NodeError::Log)?,
+    let last_term = if end == last_index {
+        applier.term()
+    } else {
+        reader.term(last_index).map_err(NodeError::Log)?
     };
     Ok(Replayed {
         state: machine.state,
@@ -123,4 +115,30 @@ pub fn replay<S: StateMachine>(
         last_index,
         last_term,
     })
+}
+
+/// Applies `entries` as one batch of the state machine.
+fn apply_batch<S: StateMachine>(
+    entries: Vec<Entry>,
+    core: &mut Core,
+    applier: &mut Applier,
+    machine: &mut Machine<S>,
+) -> Result<(), NodeError> {
+    for entry in entries {
+        let index = entry.index;
+        let action = applier.take(entry, |change| Ok::<_, NodeError>(change.apply_to(core)))?;
+        let cluster = &applier.members().cluster;
+        machine.set_level(cluster.levels().machine);
+
+        let step = match action {
+            Action::Command(command) => Step::Command(command),
+            Action::Members { changed: true } => Step::Members(Arc::clone(cluster)),
+            _ => continue,
+        };
+        machine.step(step, false).map_err(|source| NodeError::Apply { index, source })?;
+    }
+
+    let index = applier.index();
+    machine.end_batch().map_err(|source| NodeError::Apply { index, source })?;
+    Ok(())
 }

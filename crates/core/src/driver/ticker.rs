@@ -26,8 +26,10 @@ impl Ticker {
     /// Moves the next tick to `until`, but to no more than `intervals` after the last. The ticks in between are
     /// dropped.
     pub fn postpone(&mut self, until: Instant, intervals: u32) {
-        let latest = |due: Instant| due + self.interval * intervals.saturating_sub(1);
-        self.postponed = self.next.map(|due| until.clamp(due, latest(due)));
+        self.postponed = self.next.map(|due| {
+            let latest = due + self.interval * intervals.saturating_sub(1);
+            until.clamp(due, latest)
+        });
     }
 
     /// As [`postpone`](Self::postpone), right after a tick that fired only because a postponement reached its limit. At
@@ -67,8 +69,11 @@ impl Ticker {
 
         let missed = (now - due).as_nanos() / self.interval.as_nanos();
         let more = missed.min(1) as u32;
-        self.next = Some(if missed > 1 { now } else { due + self.interval * more } + self.interval);
-        (1 + more, u64::try_from(missed).unwrap_or(u64::MAX) - u64::from(more))
+        let last_tick = if missed > 1 { now } else { due + self.interval * more };
+        self.next = Some(last_tick + self.interval);
+
+        let skipped = u64::try_from(missed).unwrap_or(u64::MAX) - u64::from(more);
+        (1 + more, skipped)
     }
 }
 

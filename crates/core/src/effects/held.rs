@@ -78,33 +78,35 @@ impl Held {
 /// raft-rs may emit responses of several terms together.)
 #[must_use]
 pub fn prune_messages(mut messages: Vec<Message>, gone: &BTreeSet<u64>) -> Vec<Message> {
-    let accepts = |message: &Message| {
-        message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject
-    };
-    if messages.iter().filter(|it| accepts(it)).count() < 2 && gone.is_empty() {
+    let acknowledgements = messages.iter().filter(|message| is_acknowledgement(message)).count();
+    if acknowledgements < 2 && gone.is_empty() {
         return messages;
     }
 
+    // From the newest message to the oldest, so `keep` ends with the decision for the first.
     let mut newest: Vec<(u64, u64)> = Vec::new();
-    let mut keep: Vec<bool> = messages
-        .iter()
-        .rev()
-        .map(|message| {
-            if gone.contains(&message.to) {
-                return false;
-            }
-            let key = (message.to, message.term);
-            if accepts(message) {
-                if newest.contains(&key) {
-                    return false;
-                }
-                newest.push(key);
-            }
-            true
-        })
-        .collect();
+    let mut keep = Vec::with_capacity(messages.len());
+    for message in messages.iter().rev() {
+        let key = (message.to, message.term);
+        if gone.contains(&message.to) {
+            keep.push(false);
+        } else if !is_acknowledgement(message) {
+            keep.push(true);
+        } else if newest.contains(&key) {
+            keep.push(false);
+        } else {
+            newest.push(key);
+            keep.push(true);
+        }
+    }
+
     messages.retain(|_| keep.pop().unwrap_or(true));
     messages
+}
+
+/// Whether a message accepts an append.
+pub(crate) fn is_acknowledgement(message: &Message) -> bool {
+    message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject
 }
 
 #[cfg(test)]

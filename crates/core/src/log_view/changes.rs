@@ -36,10 +36,11 @@ impl ConfChangeIndex {
 
     /// Applies appended entries, which replace all entries from their first index on.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
+        let Some((first, last)) = entries.first().zip(entries.last()) else { return };
         self.indexes.truncate(self.count_before(first.index));
-        let change = |entry: &&Entry| entry.get_entry_type() != EntryType::EntryNormal;
-        self.indexes.extend(entries.iter().filter(change).map(|entry| entry.index));
+        let changes =
+            entries.iter().filter(|entry| entry.get_entry_type() != EntryType::EntryNormal);
+        self.indexes.extend(changes.map(|entry| entry.index));
         self.through = last.index;
     }
 

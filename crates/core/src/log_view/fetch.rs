@@ -58,7 +58,8 @@ impl Fetch {
         &self,
         entries: Result<Vec<Entry>, LogError>,
     ) -> Result<Vec<Entry>, LogError> {
-        let (entries, Range { start, end }) = (entries?, self.range.clone());
+        let entries = entries?;
+        let Range { start, end } = self.range;
         let follow = (start..end).zip(&entries).take_while(|(index, entry)| entry.index == *index);
         if entries.is_empty() || follow.count() < entries.len() {
             let detail = format!("entries {start} to {} do not read back in order", end - 1);

@@ -60,21 +60,18 @@ impl Storage for LogView {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        match self.offer_for(to, request_index) {
-            Some((mark, head)) => {
-                let mut snapshot = Snapshot::default();
-                snapshot.set_data(convert::to_raft(head.clone()));
-                let metadata = snapshot.mut_metadata();
-                metadata.index = mark.index;
-                metadata.term = mark.term;
-                metadata.set_conf_state(mark.conf_state.clone());
-                Ok(snapshot)
-            }
-            _ => {
-                self.wishes.borrow_mut().insert(to, request_index);
-                Err(StorageError::SnapshotTemporarilyUnavailable.into())
-            }
-        }
+        let Some((mark, head)) = self.offer_for(to, request_index) else {
+            self.wishes.borrow_mut().insert(to, request_index);
+            return Err(StorageError::SnapshotTemporarilyUnavailable.into());
+        };
+
+        let mut snapshot = Snapshot::default();
+        snapshot.set_data(convert::to_raft(head.clone()));
+        let metadata = snapshot.mut_metadata();
+        metadata.index = mark.index;
+        metadata.term = mark.term;
+        metadata.set_conf_state(mark.conf_state.clone());
+        Ok(snapshot)
     }
 }
 
@@ -147,18 +144,18 @@ impl LogView {
     /// change delays the election until they are returned.
     fn changes_alone(&self, low: u64, high: u64) -> Result<Vec<Entry>, LogError> {
         self.check_inside(low, high - 1)?;
-        let bare = |kind| move |index| convert::entry(index, 0, kind, Bytes::new());
-        let change = bare(EntryType::EntryConfChangeV2);
-        let changes: Vec<Entry> = self.changes.within(low, high).map(change).collect();
+        let indexes = self.changes.within(low, high);
+        let changes: Vec<Entry> =
+            indexes.map(|index| placeholder(index, EntryType::EntryConfChangeV2)).collect();
         if !changes.is_empty() {
             return Ok(changes);
         }
 
         let end = high.min(low + Self::MAX_READ as u64);
         if end < high && self.has_unstable {
-            return Ok(vec![change(low)]);
+            return Ok(vec![placeholder(low, EntryType::EntryConfChangeV2)]);
         }
-        Ok((low..end).map(bare(EntryType::EntryNormal)).collect())
+        Ok((low..end).map(|index| placeholder(index, EntryType::EntryNormal)).collect())
     }
 
     /// The answer for `[low, high)` when raft-rs collects committed entries for a Ready: a replacement for the last
@@ -188,6 +185,11 @@ impl LogView {
         self.error.set(Some(error));
         answer.into()
     }
+}
+
+/// An entry without a term or data.
+fn placeholder(index: u64, kind: EntryType) -> Entry {
+    convert::entry(index, 0, kind, Bytes::new())
 }
 
 fn has_member(conf_state: &ConfState, id: u64) -> bool {

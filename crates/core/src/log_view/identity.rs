@@ -85,9 +85,11 @@ impl HistoryState {
     /// Whether the two logs certainly differ in a committed entry.
     #[must_use]
     pub fn conflicts_with(self, other: Self) -> bool {
-        let excludes = |one: Self, other: Self| {
-            one.settled().is_some_and(|history| other.is_settled || other.commit >= history.index)
-        };
-        self.history != other.history && (excludes(self, other) || excludes(other, self))
+        self.history != other.history && (self.excludes(other) || other.excludes(self))
+    }
+
+    /// Whether this history is final, and `other` can no longer adopt it.
+    fn excludes(self, other: Self) -> bool {
+        self.settled().is_some_and(|history| other.is_settled || other.commit >= history.index)
     }
 }

@@ -109,7 +109,8 @@ impl LogView {
         mut changes: ConfChangeIndex,
     ) -> Result<Self, LogError> {
         let start = start.unwrap_or_default();
-        let (first, last) = (reader.first_index(), reader.last_index());
+        let first = reader.first_index();
+        let last = reader.last_index();
         if first > start.index + 1 || last < start.index {
             let detail = format!("entries {first} to {last} do not continue index {}", start.index);
             return Err(LogError::Corrupt { detail, place: None });
@@ -162,7 +163,7 @@ impl LogView {
     /// # Errors
     /// As for [`append`](Self::append).
     pub fn append_shared(&mut self, entries: &Arc<Vec<Entry>>) -> Result<(), LogError> {
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(()) };
+        let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
         if first.index > self.last.0 + 1 {
             return Err(LogError::Gap { found: first.index, expected: self.last.0 + 1 });
         }
@@ -263,14 +264,18 @@ impl LogView {
     /// already.
     pub fn set_snapshot(&mut self, mark: SnapshotMark, head: Bytes) {
         if self.offer.as_ref().is_none_or(|(offered, _)| offered.index <= mark.index) {
-            (self.offer, self.is_offer_damaged) = (Some((mark, head)), false);
+            self.offer = Some((mark, head));
+            self.is_offer_damaged = false;
         }
     }
 
     /// The file of the snapshot at `index` cannot be read. Returns whether it was on offer until now.
     pub(crate) fn set_damaged(&mut self, index: u64) -> bool {
-        self.snapshot_offered().is_some_and(|mark| mark.index == index)
-            && !std::mem::replace(&mut self.is_offer_damaged, true)
+        if self.snapshot_offered().is_none_or(|mark| mark.index != index) {
+            return false;
+        }
+        let was_damaged = std::mem::replace(&mut self.is_offer_damaged, true);
+        !was_damaged
     }
 
     /// The snapshot at `index` has no content, or is about to lose it, so it is not offered (O37).
@@ -456,11 +461,16 @@ impl LogView {
 /// How many of `entries` one read returns. The first always fits.
 fn fitting<'a>(entries: impl Iterator<Item = &'a Entry>, max_bytes: u64) -> usize {
     let mut bytes = 0;
-    let fits = |(place, entry): &(usize, &Entry)| {
+    let mut count = 0;
+    for entry in entries {
         bytes += cost(entry);
-        *place == 0 || (bytes <= max_bytes && *place < LogView::MAX_READ)
-    };
-    entries.enumerate().take_while(fits).count()
+        let fits = bytes <= max_bytes && count < LogView::MAX_READ;
+        if count > 0 && !fits {
+            break;
+        }
+        count += 1;
+    }
+    count
 }
 
 impl std::fmt::Debug for LogView {

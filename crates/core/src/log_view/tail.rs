@@ -34,8 +34,10 @@ impl TermRun {
         let Some(last) = entries.last() else { return };
         let first =
             entries.iter().rev().take_while(|entry| entry.term == last.term).last().unwrap_or(last);
-        if (self.indexes.end, self.term) != (first.index, last.term) {
-            (self.indexes.start, self.term) = (first.index, last.term);
+        let continues_run = self.indexes.end == first.index && self.term == last.term;
+        if !continues_run {
+            self.indexes.start = first.index;
+            self.term = last.term;
         }
         self.indexes.end = last.index + 1;
     }
@@ -54,16 +56,29 @@ struct Batch {
 
 impl Batch {
     fn new(entries: &Arc<Vec<Entry>>) -> Option<Self> {
-        let (origin, last) = (entries.first()?.index, entries.last()?.index);
-        let (entries, bytes) = (Arc::clone(entries), memory(entries));
-        Some(Self { entries, origin, held: origin..last + 1, bytes })
+        let origin = entries.first()?.index;
+        let last = entries.last()?.index;
+        Some(Self {
+            entries: Arc::clone(entries),
+            origin,
+            held: origin..last + 1,
+            bytes: memory(entries),
+        })
     }
 
     /// The cached entries in `[low, high)`.
     fn within(&self, low: u64, high: u64) -> &[Entry] {
-        let (low, high) = (low.max(self.held.start), high.min(self.held.end));
-        let place = |index: u64| usize::try_from(index - self.origin).unwrap_or(usize::MAX);
-        if low < high { self.entries.get(place(low)..place(high)).unwrap_or_default() } else { &[] }
+        let low = low.max(self.held.start);
+        let high = high.min(self.held.end);
+        if low >= high {
+            return &[];
+        }
+        self.entries.get(self.offset(low)..self.offset(high)).unwrap_or_default()
+    }
+
+    /// The position of the entry `index` in `entries`.
+    fn offset(&self, index: u64) -> usize {
+        usize::try_from(index - self.origin).unwrap_or(usize::MAX)
     }
 
     /// Moves the entries out, if there are exactly `count` and the writer has dropped them. The caller must then drop
@@ -228,6 +243,7 @@ fn memory(entries: &Arc<Vec<Entry>>) -> u64 {
     const BESIDE_BATCH: usize = 2 * size_of::<Batch>() + 64;
     const BESIDE_ENTRY: usize = 64;
     let places = entries.capacity() * size_of::<Entry>();
-    let data = |entry: &Entry| BESIDE_ENTRY + entry.data.len() + entry.context.len();
-    (BESIDE_BATCH + places + entries.iter().map(data).sum::<usize>()) as u64
+    let data: usize =
+        entries.iter().map(|entry| BESIDE_ENTRY + entry.data.len() + entry.context.len()).sum();
+    (BESIDE_BATCH + places + data) as u64
 }

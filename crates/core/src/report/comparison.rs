@@ -77,7 +77,8 @@ impl Fingerprints {
         self.voters = cluster.voters().map(|member| member.id).collect();
         self.members = cluster.members().map(|member| member.id).collect();
         self.found.clear();
-        (self.known.index, self.known.answered) = (index, Vec::new());
+        self.known.index = index;
+        self.known.answered = Vec::new();
         undecided
     }
 
@@ -94,7 +95,8 @@ impl Fingerprints {
     /// A snapshot has replaced the state, and with it the entries of the present comparison.
     pub fn forget(&mut self) {
         self.found.clear();
-        (self.known.index, self.known.answered) = (0, Vec::new());
+        self.known.index = 0;
+        self.known.answered = Vec::new();
     }
 
     /// Looks for a difference that is not known yet. `is_last` if no more fingerprints are awaited.

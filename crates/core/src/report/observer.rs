@@ -89,7 +89,9 @@ pub trait Observer: Send + Sync + 'static {
     /// Defaults to a warning that names the calls of `oarlock-raftnode`. Replace it to name the commands of your
     /// service.
     fn peer_urls_differ(&self, listed: &Member, configured: &[String]) {
-        let (id, old, new) = (listed.id, listed.peer_urls.join(","), configured.join(","));
+        let id = listed.id;
+        let old = listed.peer_urls.join(",");
+        let new = configured.join(",");
         log::warn!(
             target: LOG_TARGET,
             "member {id:x} was started with the peer URL {new}, but the one in force is {old}: change it with \

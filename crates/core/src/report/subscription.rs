@@ -82,7 +82,8 @@ impl fmt::Display for NodeEvent {
             Self::PeerSeen { id } => write!(f, "member {id:x} is connected"),
             Self::PeerLost { id } => write!(f, "member {id:x} is no longer connected"),
             Self::MembersChanged(cluster) => {
-                let (voters, learners) = (cluster.voters().count(), cluster.learners().count());
+                let voters = cluster.voters().count();
+                let learners = cluster.learners().count();
                 write!(f, "the members changed: {voters} voters, {learners} learners")
             }
             Self::SnapshotTaken { index } => write!(f, "took a snapshot of entry {index}"),
@@ -113,10 +114,10 @@ impl ObservedState {
     /// The events that lead from this state to `next`.
     fn events_until(&self, next: &Self) -> Vec<NodeEvent> {
         let mut events = Vec::new();
-        let is_other_term = |_: &u64| self.leads_in != next.leads_in;
-        events.extend(
-            self.leads_in.filter(is_other_term).map(|term| NodeEvent::LeadershipLost { term }),
-        );
+        let is_other_term = self.leads_in != next.leads_in;
+        if is_other_term && let Some(term) = self.leads_in {
+            events.push(NodeEvent::LeadershipLost { term });
+        }
 
         if self.snapshot_installed != next.snapshot_installed {
             events.push(NodeEvent::SnapshotInstalled { index: next.snapshot_installed });
@@ -142,9 +143,9 @@ impl ObservedState {
         if self.leader != next.leader {
             events.push(NodeEvent::LeaderChanged { leader: next.leader });
         }
-        events.extend(
-            next.leads_in.filter(is_other_term).map(|term| NodeEvent::LeadershipGained { term }),
-        );
+        if is_other_term && let Some(term) = next.leads_in {
+            events.push(NodeEvent::LeadershipGained { term });
+        }
         events
     }
 
@@ -200,6 +201,11 @@ struct Queue {
 }
 
 impl Queue {
+    /// Whether the subscriber has to wait.
+    fn is_idle(&self) -> bool {
+        self.events.is_empty() && !self.is_closed
+    }
+
     fn pop(&mut self) -> Option<NodeEvent> {
         self.events.pop_front().inspect(|event| self.read.apply(event))
     }
@@ -225,8 +231,7 @@ impl Subscription {
     /// [`WaitError::TimedOut`], or [`WaitError::Stopped`] after the last event of a node that has ended.
     pub fn wait(&mut self, timeout: Duration) -> Result<NodeEvent, WaitError> {
         let mut queue = self.0.queue.lock();
-        let is_idle = |queue: &mut Queue| queue.events.is_empty() && !queue.is_closed;
-        self.0.filled.wait_while_until(&mut queue, is_idle, after(timeout));
+        self.0.filled.wait_while_until(&mut queue, |queue| queue.is_idle(), after(timeout));
         queue.pop().ok_or(if queue.is_closed { WaitError::Stopped } else { WaitError::TimedOut })
     }
 }
@@ -236,7 +241,7 @@ impl Stream for Subscription {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<NodeEvent>> {
         let mut queue = self.0.queue.lock();
-        if queue.events.is_empty() && !queue.is_closed {
+        if queue.is_idle() {
             queue.waker = Some(context.waker().clone());
             return Poll::Pending;
         }
@@ -278,7 +283,8 @@ impl Subscribers {
     /// Ends all subscriptions when the node ends. The last events report the loss of leadership and of all peers.
     pub fn close(&self) {
         self.deliver(|list| {
-            (list.present.leads_in, list.present.leader) = (None, 0);
+            list.present.leads_in = None;
+            list.present.leader = 0;
             list.present.peers.clear();
             list.is_closed = true;
         });

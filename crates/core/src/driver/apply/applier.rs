@@ -165,36 +165,51 @@ impl Applier {
             return Ok(Action::Skip);
         }
 
-        let (index, term) = (entry.index, entry.term);
-        let bad = |reason| NodeError::BadEntry { index, reason };
+        let index = entry.index;
+        let term = entry.term;
         let action = if entry.get_entry_type() == EntryType::EntryNormal {
-            let payload = Payload::from_entry(entry).map_err(|error| bad(error.to_string()))?;
-            match (payload.id().map(|id| (id, self.window.accept(id))), payload) {
-                (Some((_, Verdict::Duplicate)), _) => Action::Skip, // the first one was answered (O22)
-                (Some((id, Verdict::Stale)), _) => Action::Stale(id),
-                (_, payload) => match payload {
-                    Payload::Attributes { id, update } => {
-                        self.follow(ask_core(MembersEntry::Attributes { index, id, update })?)
-                    }
-                    Payload::Levels(to) => {
-                        self.check_levels(index, to)?;
-                        self.follow(ask_core(MembersEntry::Levels { index, to })?)
-                    }
-                    Payload::Comparison { id, step } => {
-                        Action::Comparison { origin: id.origin, step }
-                    }
-                    Payload::Empty => Action::Skip,
-                    other @ (Payload::Application { .. } | _) => {
-                        return Err(bad(format!("nothing applies {other:?}")).into());
-                    }
-                },
-            }
+            let payload = Payload::from_entry(entry)
+                .map_err(|error| NodeError::BadEntry { index, reason: error.to_string() })?;
+            self.take_payload(index, payload, ask_core)?
         } else {
             self.follow(ask_core(MembersEntry::Change(entry))?)
         };
 
         self.applied = (index, term);
         Ok(action)
+    }
+
+    /// The part of [`take`](Self::take) for a normal entry that is no command.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    fn take_payload<E: From<NodeError>>(
+        &mut self,
+        index: u64,
+        payload: Payload,
+        ask_core: impl FnOnce(MembersEntry) -> Result<MembersApplied, E>,
+    ) -> Result<Action, E> {
+        if let Some(id) = payload.id() {
+            match self.window.accept(id) {
+                Verdict::First => {}
+                Verdict::Duplicate => return Ok(Action::Skip), // the first one was answered (O22)
+                Verdict::Stale => return Ok(Action::Stale(id)),
+            }
+        }
+
+        Ok(match payload {
+            Payload::Attributes { id, update } => {
+                self.follow(ask_core(MembersEntry::Attributes { index, id, update })?)
+            }
+            Payload::Levels(to) => {
+                self.check_levels(index, to)?;
+                self.follow(ask_core(MembersEntry::Levels { index, to })?)
+            }
+            Payload::Comparison { id, step } => Action::Comparison { origin: id.origin, step },
+            Payload::Empty => Action::Skip,
+            other @ (Payload::Application { .. } | _) => {
+                let reason = format!("nothing applies {other:?}");
+                return Err(NodeError::BadEntry { index, reason }.into());
+            }
+        })
     }
 
     /// The part of [`take`](Self::take) for an entry that [is a command](is_command), which needs no core.
@@ -207,7 +222,8 @@ impl Applier {
             return Ok(Action::Skip);
         }
 
-        let (index, term) = (entry.index, entry.term);
+        let index = entry.index;
+        let term = entry.term;
         let (id, data) = split_command(entry)
             .map_err(|error| NodeError::BadEntry { index, reason: error.to_string() })?;
         self.applied = (index, term);
@@ -223,7 +239,8 @@ impl Applier {
     /// Adds the next entry to the summary. Returns false for an entry that was applied before (O23).
     #[inline(always)]
     fn begin(&mut self, entry: &Entry) -> Result<bool, NodeError> {
-        let (index, (last, last_term)) = (entry.index, self.applied);
+        let index = entry.index;
+        let (last, last_term) = self.applied;
         if index <= last {
             return Ok(false);
         }

@@ -53,15 +53,14 @@ impl Compactor {
     /// For a `core` that has just been made. Files older than its snapshot stay until the next one.
     #[must_use]
     pub fn new(settings: Config, core: &Core, keeps_own_data: bool) -> Self {
-        let (log_sizes, tasks) = Default::default();
         Self {
             settings,
             keeps_own_data,
             target: 0,
             purged: core.snapshot_index(),
             snapshot_len: None,
-            log_sizes,
-            tasks,
+            log_sizes: LogSizes::default(),
+            tasks: VecDeque::new(),
         }
     }
 
@@ -174,10 +173,10 @@ impl Compactor {
         // The next snapshot of a large state comes early, and must not cut off a member that receives the previous one.
         let large = self.snapshot_len.filter(|len| *len > short_log(&self.settings)).unwrap_or(0);
         let budget = self.settings.restore_log_bytes;
-        let fits = |index| self.log_sizes.after(index) <= budget.max(large);
         let index = self.target.min(core.snapshot_index());
         // Keep the log for a member that restores (O39).
-        let index = core.kept_for_restores(fits).map_or(index, |kept| index.min(kept));
+        let kept = core.kept_for_restores(|index| self.log_sizes.after(index) <= budget.max(large));
+        let index = kept.map_or(index, |kept| index.min(kept));
         // Keep what follows a snapshot in transfer (O26).
         let index = oldest_sent.map_or(index, |sent| index.min(sent));
 

@@ -30,7 +30,6 @@ pub fn write_snapshot(
     stop: &Arc<AtomicBool>,
     is_urgent: &AtomicBool,
 ) -> Result<Bytes, SnapshotError> {
-    let wrap = |source: io::Error| SnapshotError::io("write", source);
     let has_content = view.is_some();
     let mut sink = store.create(head.id())?;
     {
@@ -38,18 +37,22 @@ pub fn write_snapshot(
         let mut buffered = BufWriter::with_capacity(1 << 16, UntilStop::new(&mut sink, stop));
         match view {
             Some(view) => {
-                head.write_to(&mut buffered).map_err(wrap)?;
-                ViewWriter::new(&mut buffered).write_view(&mut **view).map_err(wrap)?;
+                head.write_to(&mut buffered).map_err(not_written)?;
+                ViewWriter::new(&mut buffered).write_view(&mut **view).map_err(not_written)?;
             }
-            None => head.write_bare(&mut buffered).map_err(wrap)?,
+            None => head.write_bare(&mut buffered).map_err(not_written)?,
         }
-        buffered.flush().map_err(wrap)?;
+        buffered.flush().map_err(not_written)?;
     }
 
-    fail_point!("raftBeforeCommitSnap", member, Err(wrap(injected())));
+    fail_point!("raftBeforeCommitSnap", member, Err(not_written(injected())));
     let len = sink.commit()?;
-    fail_point!("raftAfterCommitSnap", member, Err(wrap(injected())));
+    fail_point!("raftAfterCommitSnap", member, Err(not_written(injected())));
     Ok(head.announce(if has_content { len } else { 0 }))
+}
+
+fn not_written(source: io::Error) -> SnapshotError {
+    SnapshotError::io("write", source)
 }
 
 struct HurriedIfUrgent<'a> {
@@ -116,13 +119,11 @@ pub fn open_snapshot(
     id: SnapshotId,
 ) -> Result<(SnapshotHead, Content), OpenError> {
     let mut content = Content::new(id, store.open(id).map_err(OpenError::Store)?);
-    let bad = |source| OpenError::Head { id, source };
-    let head = SnapshotHead::read_from(&mut content).map_err(bad)?;
+    let head =
+        SnapshotHead::read_from(&mut content).map_err(|source| OpenError::Head { id, source })?;
     if head.id() != id {
-        return Err(bad(SnapshotHeadError::Inconsistent(format!(
-            "it says that it is {}",
-            head.id()
-        ))));
+        let source = SnapshotHeadError::Inconsistent(format!("it says that it is {}", head.id()));
+        return Err(OpenError::Head { id, source });
     }
     Ok((head, content))
 }

@@ -101,8 +101,10 @@ impl SnapshotSchedule {
 
     /// A leader's snapshot has replaced the state.
     pub fn restored(&mut self, index: u64, announcement: &Bytes) {
-        (self.snapshot_index, self.bytes_since_snapshot) = (index, 0);
-        (self.written, self.has_spare_content) = (Written::announced(index, announcement), false);
+        self.snapshot_index = index;
+        self.bytes_since_snapshot = 0;
+        self.written = Written::announced(index, announcement);
+        self.has_spare_content = false;
     }
 
     /// Takes note of a message of the node's loop.
@@ -116,7 +118,8 @@ impl SnapshotSchedule {
                 self.ended(None);
             }
             SnapshotNotice::DropContent(index) if index == self.written.index => {
-                (self.written.len, self.has_spare_content) = (0, true);
+                self.written.len = 0;
+                self.has_spare_content = true;
             }
             SnapshotNotice::DropContent(_) => {}
         }
@@ -128,7 +131,8 @@ impl SnapshotSchedule {
         self.follower_needs_snapshot &= written.is_some_and(|written| written.len == 0);
         // A newer snapshot may have been installed meanwhile.
         if let Some(written) = written.filter(|new| new.index >= self.written.index) {
-            (self.written, self.has_spare_content) = (written, false);
+            self.written = written;
+            self.has_spare_content = false;
         }
         self.requested.retain(|index| *index > self.written.index);
     }
@@ -136,13 +140,15 @@ impl SnapshotSchedule {
     /// Whether a snapshot with content is due. `state_bytes` is about its size; 0 if that is not known.
     #[must_use]
     pub fn is_content_due(&self, applier: &Applier, state_bytes: u64) -> bool {
-        let (applied, last, since) = (applier.index(), self.written.len, self.bytes_since_snapshot);
+        let applied = applier.index();
         // A snapshot in the middle of the replay would slow the start down, and leave the rest to the next start.
-        let enough = self.is_log_long(applied)
+        let is_log_due = self.is_log_long(applied)
             && applied >= self.replay_end
-            && has_grown(state_bytes, last, since, &self.settings);
-        let compacts = (enough || self.is_requested(applied)) && !self.has_bare_heads(applier);
-        let is_due = compacts && applied != self.written.index || self.is_content_awaited(applied);
+            && has_grown(state_bytes, self.written.len, self.bytes_since_snapshot, &self.settings);
+        let is_wanted = is_log_due || self.is_requested(applied);
+        let compacts = is_wanted && !self.has_bare_heads(applier) && applied != self.written.index;
+
+        let is_due = compacts || self.is_content_awaited(applied);
         is_due && self.may_begin(applier)
     }
 
@@ -151,7 +157,9 @@ impl SnapshotSchedule {
     #[must_use]
     pub fn is_flush_due(&self, applier: &Applier) -> bool {
         let applied = applier.index();
-        (self.is_log_long(applied) || self.is_requested(applied) || self.has_spare_content)
+        let is_wanted =
+            self.is_log_long(applied) || self.is_requested(applied) || self.has_spare_content;
+        is_wanted
             && !self.is_content_awaited(applied)
             && self.has_bare_heads(applier)
             && self.may_begin(applier)
@@ -161,8 +169,10 @@ impl SnapshotSchedule {
     pub fn begin(&mut self, applier: &Applier, has_content: bool) -> SnapshotHead {
         self.is_for_follower = self.follower_needs_snapshot;
         self.follower_needs_snapshot &= !has_content;
-        (self.writing, self.has_spare_content) = (true, false);
-        (self.snapshot_index, self.bytes_since_snapshot) = (applier.index(), 0);
+        self.writing = true;
+        self.has_spare_content = false;
+        self.snapshot_index = applier.index();
+        self.bytes_since_snapshot = 0;
         applier.head()
     }
 
