@@ -102,7 +102,7 @@ impl Config {
 
     /// Time between two heartbeats of a leader, which is also the length of a tick. Defaults to 100 ms, as in etcd:
     /// longer than most round trips between members, and rare enough to cost nothing. Zero stops the ticker, for tests:
-    /// then time passes only by `NodeHandle::advance_ticks`.
+    /// then no timeout that is counted in ticks passes by itself.
     pub const fn heartbeat_interval(mut self, interval: Duration) -> Self {
         self.0.heartbeat_interval = interval;
         self
@@ -445,8 +445,8 @@ impl Config {
     /// elected another leader; then a lease read can be stale. If that can happen, leave this off.
     ///
     /// **Followers.** For an election timeout after a follower has heard from its leader, or has started, it votes for
-    /// no other member. Nor does it start an election early: [`initial_tick_advance`](Self::initial_tick_advance) and
-    /// `NodeHandle::advance_ticks` do nothing during that time.
+    /// no other member. Nor does it start an election early: [`initial_tick_advance`](Self::initial_tick_advance) does
+    /// nothing during that time.
     ///
     /// **Mixed clusters are safe.** Every member should have this option and the same election timeout, but correctness
     /// does not rest on it. With each answer a member says for how long it withholds its vote

@@ -5,6 +5,7 @@ use oarlock_logstore::{LogError, SnapshotMark};
 
 use super::Core;
 
+/// # Snapshots, compaction and followers
 impl Core {
     /// A snapshot of this node's own state and its mark in the log are durable, so followers can get it. `head` is sent
     /// in the message; see [`SnapshotHead::announce`](oarlock_wire::SnapshotHead::announce).

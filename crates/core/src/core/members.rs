@@ -39,6 +39,7 @@ struct PendingAnswer {
     may_be_joint: bool,
 }
 
+/// # Members and levels
 impl Core {
     /// The apply loop has reached a conf change, with everything before it applied. Validates it, and applies it to the
     /// cluster and to raft-rs unless it is refused.

@@ -37,6 +37,7 @@ pub enum StepError {
     NotNamed,
 }
 
+/// # Messages and ticks
 impl Core {
     /// A message from peer `from`, as the transport has authenticated it; not a `MsgSnapshot`, for which see
     /// [`handle_snapshot`](Self::handle_snapshot).

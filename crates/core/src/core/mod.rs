@@ -7,72 +7,83 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use oarlock_logstore::LogError;
 use oarlock_membership::{Cluster, Configuration};
-use oarlock_wire::ForwardReply;
 use oarlock_wire::levels::Rises;
 use raft::eraftpb::ConfState;
 use raft::{RawNode, StateRole};
 
-use crate::bootstrap::Recovered;
 use crate::effects::Event;
 use crate::log_view::LoggedIds;
-use crate::{Busy, Config, LogView, Quarantine, Role, StartError};
+use crate::{Busy, Config, LogView, Quarantine, Role};
 
-// From a Ready to its effects.
-mod apply;
-mod batches;
-mod commit;
-mod fetch;
-mod pipeline;
-mod ready;
-pub use ready::{must_persist_before_apply, should_wait_wal_sync};
+// rustdoc shows the methods of `Core` in the order of these modules. A module that stands alone begins a heading.
+mod start;
 
-// Inputs.
-mod divergence;
-mod history;
+// Messages and ticks.
 mod messages;
 pub use messages::StepError;
+
+mod divergence;
+mod history;
 mod quarantine;
 pub use quarantine::Acknowledged;
 mod stale_terms;
-mod support;
 mod ticks;
 
+// From a Ready to its effects.
+mod ready;
+pub use ready::{must_persist_before_apply, should_wait_wal_sync};
+
+mod apply;
+mod batches;
+mod commit;
+mod events;
+mod fetch;
+mod pipeline;
+
 // Proposals.
+mod proposals;
+
 mod forwards_in;
 mod forwards_out;
 mod proposal_outcome;
 mod proposal_positions;
-mod proposals;
 
 // Reads.
-mod lease;
-mod read_heartbeats;
 mod reads;
 
-// Followers, snapshots and compaction.
+mod lease;
+mod read_heartbeats;
+
+// Snapshots, compaction and followers.
 mod compact;
+
 mod inflight;
 mod restoring;
 mod stuck_followers;
 
 // Members and levels.
+mod members;
+
 mod demotion;
 mod future_voter;
 mod levels;
-mod members;
 mod promotion;
 pub use promotion::has_caught_up;
 
 // Who should lead.
+mod transfer;
+
 mod activity;
 mod apply_stall;
 mod disk_stall;
 mod full_disk;
 mod priority;
-mod transfer;
 
+// Idle nodes.
+mod support;
+
+// The state, which the methods of this file continue.
 mod status;
 
 /// The deterministic part of a node: raft-rs's `RawNode`, and every decision around it.
@@ -207,99 +218,6 @@ impl std::fmt::Debug for Core {
 }
 
 impl Core {
-    /// A core that continues where the log ends. Everything in `recovered` is durable.
-    ///
-    /// `view` reads the log and offers followers the snapshot that the log begins with, if there is one.
-    ///
-    /// # Errors
-    /// [`StartError::Config`] and [`StartError::MaxLearners`]; [`StartError::Raft`] if raft-rs refuses what was
-    /// recovered, which the boot checks should have found before.
-    pub fn new(
-        config: &Config,
-        recovered: &Recovered,
-        mut view: LogView,
-    ) -> Result<Self, StartError> {
-        config.validate()?;
-        recovered.check_max_learners()?;
-
-        view.fetch_elsewhere();
-
-        let applied = recovered.applied();
-        let conf_state = recovered.snapshot.as_ref().map(|mark| &mark.conf_state);
-        let conf_state =
-            conf_state.map(oarlock_logstore::convert::conf_state_to_record).unwrap_or_default();
-        let configuration = Configuration::from_conf_state(&conf_state).map_err(refused_by_raft)?;
-
-        let logger = crate::raft_logger(slog::o!());
-        let mut raw = RawNode::new(&raft_config(config, recovered), view, &logger)
-            .map_err(refused_by_raft)?;
-        if config.join_by_snapshot && recovered.last_index == 0 {
-            // Like `RawNode::request_snapshot`, which refuses an empty log. Appends are rejected until a snapshot
-            // arrives.
-            raw.raft.pending_request_snapshot = 1;
-        }
-
-        // Random for each data directory, and different at each start.
-        let drawn = recovered.birth.rotate_left(32) ^ recovered.incarnation;
-        let seed = config.seed.unwrap_or(drawn) ^ recovered.id;
-        let mut inflight = inflight::Inflight::new(config);
-        inflight.follow(recovered.id, &configuration);
-
-        Ok(Self {
-            max_msg_bytes: config.max_size_per_msg,
-            max_request_bytes: config.max_request_bytes,
-            max_apply_bytes: config.max_apply_bytes,
-            catch_up: config.snapshot_catchup_entries,
-            cluster: Arc::new(recovered.cluster.clone()),
-            present: configuration.contains(recovered.id),
-            removed_members: members::removed_members(
-                recovered.id,
-                &recovered.cluster,
-                &configuration,
-            ),
-            configuration,
-            births: recovered.births.clone(),
-            removed: false,
-            rescue_epoch: recovered.rescue_epoch,
-            quarantined: None,
-            summaries: None,
-            commit_at_start: recovered.hard_state.commit,
-            ticks: ticks::Ticks::new(seed),
-            support: support::Support::default(),
-            activity: activity::Activity::default(),
-            transfer: transfer::Transfer::new(config),
-            stall: disk_stall::DiskStall::default(),
-            apply_stall: apply_stall::ApplyStall::default(),
-            full_disk: full_disk::FullDisk::new(config),
-            stuck: stuck_followers::StuckFollowers::new(config),
-            pipeline: pipeline::Pipeline::new(
-                raw.raft.raft_log.last_index(),
-                &raw.raft.hard_state(),
-                applied,
-            ),
-            inflight,
-            proposals: proposals::Proposals::new(config),
-            changes: members::PendingChanges::default(),
-            reads: reads::Reads::new(recovered.id, recovered.incarnation, config.election_ticks),
-            lease: lease::Lease::new(config, recovered),
-            priorities: priority::Priorities::default(),
-            future_voter: future_voter::FutureVoter::default(),
-            restoring: restoring::Restoring::new(config),
-            rises: recovered.rises.clone(),
-            ids: recovered.ids.clone(),
-            chosen: commit::ChosenCommands::new(config, recovered.last_index),
-            nonce: recovered.nonce,
-            applied,
-            told_commit: 0,
-            awaited_commit: if config.defer_commit_notices { 0 } else { u64::MAX },
-            learners_trail_leader: config.learners_trail_leader,
-            last_role: (recovered.hard_state.term, Role::Follower, 0),
-            backpressure: None,
-            events: VecDeque::new(),
-            raw,
-        })
-    }
-
     /// The term in which this node leads, as far as it knows. `None` if it does not lead or takes no part.
     ///
     /// A node that leads in the same term at two times has led all the time in between, because a new election begins a
@@ -321,46 +239,6 @@ impl Core {
     /// The id of this member.
     pub(crate) fn id(&self) -> u64 {
         self.raw.raft.id
-    }
-
-    /// Adopts the settings of `config` that may change while a node runs.
-    pub const fn reconfigure(&mut self, config: &Config) {
-        self.max_apply_bytes = config.0.max_apply_bytes;
-        self.catch_up = config.0.snapshot_catchup_entries;
-    }
-
-    /// Sets or clears backpressure. While it is set, a leader refuses proposals with this reason, and a follower drops
-    /// appends, which its leader sends again.
-    #[doc(alias = "backpressure")]
-    pub const fn set_pressure(&mut self, backpressure: Option<Busy>) {
-        self.backpressure = backpressure;
-    }
-
-    /// The next [`Event`]; `None` if there is none at the moment.
-    #[must_use = "an event is returned once"]
-    pub fn poll_event(&mut self) -> Option<Event> {
-        if let Some(wish) = self.next_snapshot_wish() {
-            self.events.push_back(Event::SnapshotWanted(wish));
-        }
-        self.events.pop_front()
-    }
-
-    /// The next event, if it tells a follower that its forwarded proposal was appended.
-    #[doc(hidden)]
-    pub fn poll_accepted(&mut self) -> Option<(u64, ForwardReply)> {
-        let Event::ForwardReply { to, reply: reply @ ForwardReply::Accepted { .. } } =
-            self.events.front()?
-        else {
-            return None;
-        };
-        let accepted = (*to, reply.clone());
-        self.events.pop_front();
-        Some(accepted)
-    }
-
-    /// The storage error behind a panic of raft-rs, if there was one: ask after a panic was caught.
-    pub fn take_storage_error(&mut self) -> Option<LogError> {
-        self.raw.mut_store().take_error()
     }
 
     /// Whether the node takes part in the cluster: it is neither removed nor in quarantine.
@@ -429,6 +307,46 @@ impl Core {
         (self.raw.raft.raft_log.first_index(), self.raw.raft.raft_log.last_index())
     }
 
+    /// The highest index known to be durable on each peer of a leader; empty on other nodes.
+    #[must_use]
+    pub fn matched_peers(&self) -> BTreeMap<u64, u64> {
+        let raft = &self.raw.raft;
+        if raft.state != StateRole::Leader {
+            return BTreeMap::new();
+        }
+        let peers = raft.prs().iter().filter(|(id, _)| **id != raft.id);
+        peers.map(|(id, progress)| (*id, progress.matched)).collect()
+    }
+
+    /// The data directory ids that members have published, by member.
+    #[doc(alias = "data_directory_ids")]
+    #[must_use]
+    pub const fn births(&self) -> &BTreeMap<u64, u64> {
+        &self.births
+    }
+
+    /// Whether a write is known to take too long.
+    #[must_use]
+    pub const fn is_disk_stalled(&self) -> bool {
+        self.stall.is_stalled()
+    }
+}
+
+/// # Settings, backpressure and memory
+impl Core {
+    /// Adopts the settings of `config` that may change while a node runs.
+    pub const fn reconfigure(&mut self, config: &Config) {
+        self.max_apply_bytes = config.0.max_apply_bytes;
+        self.catch_up = config.0.snapshot_catchup_entries;
+    }
+
+    /// Sets or clears backpressure. While it is set, a leader refuses proposals with this reason, and a follower drops
+    /// appends, which its leader sends again.
+    #[doc(alias = "backpressure")]
+    pub const fn set_pressure(&mut self, backpressure: Option<Busy>) {
+        self.backpressure = backpressure;
+    }
+
     /// The memory in bytes that the newest entries take
     /// ([`Config::tail_cache_bytes`](crate::Config::tail_cache_bytes)).
     #[must_use]
@@ -457,49 +375,4 @@ impl Core {
         self.ids.births.shrink_to_fit();
         self.events.shrink_to_fit();
     }
-
-    /// The highest index known to be durable on each peer of a leader; empty on other nodes.
-    #[must_use]
-    pub fn matched_peers(&self) -> BTreeMap<u64, u64> {
-        let raft = &self.raw.raft;
-        if raft.state != StateRole::Leader {
-            return BTreeMap::new();
-        }
-        let peers = raft.prs().iter().filter(|(id, _)| **id != raft.id);
-        peers.map(|(id, progress)| (*id, progress.matched)).collect()
-    }
-
-    /// The data directory ids that members have published, by member.
-    #[doc(alias = "data_directory_ids")]
-    #[must_use]
-    pub const fn births(&self) -> &BTreeMap<u64, u64> {
-        &self.births
-    }
-
-    /// Whether a write is known to take too long.
-    #[must_use]
-    pub const fn is_disk_stalled(&self) -> bool {
-        self.stall.is_stalled()
-    }
-}
-
-fn raft_config(config: &Config, recovered: &Recovered) -> raft::Config {
-    raft::Config {
-        id: recovered.id,
-        election_tick: config.election_ticks as usize,
-        heartbeat_tick: 1,
-        applied: recovered.applied(),
-        max_size_per_msg: config.max_size_per_msg,
-        max_inflight_msgs: config.max_inflight_msgs,
-        check_quorum: config.check_quorum,
-        pre_vote: config.pre_vote,
-        batch_append: false, // it can announce the commit of entries that only the leader has (O21)
-        max_uncommitted_size: config.max_uncommitted_bytes,
-        skip_bcast_commit: true, // see `Core::tell_commit`
-        ..raft::Config::default()
-    }
-}
-
-fn refused_by_raft(error: impl std::fmt::Display) -> StartError {
-    StartError::Raft(error.to_string())
 }

@@ -156,6 +156,7 @@ impl Proposals {
     }
 }
 
+/// # Proposals
 impl Core {
     /// Proposals of this node, in order. Their data includes the header.
     ///

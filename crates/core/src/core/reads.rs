@@ -103,6 +103,7 @@ impl Reads {
     }
 }
 
+/// # Reads
 impl Core {
     /// Adds a read. [`Now::reads`](crate::Now::reads) returns `token` when a round has confirmed the read. The core has
     /// no deadlines: see [`cancel_reads`](Self::cancel_reads).

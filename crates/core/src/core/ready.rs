@@ -33,6 +33,7 @@ use raft::eraftpb::{Entry, HardState, Snapshot};
 use super::{Core, batches};
 use crate::effects::{AfterPersist, ApplyStage, Effects, Now, Persist, Restore, RoleChange};
 
+/// # Effects, applying and events
 impl Core {
     /// The next piece of work; `None` when there is none for now.
     ///
@@ -242,8 +243,8 @@ impl Core {
 ///
 /// Durability on disk is what counts: etcd acknowledged writes that a crash then lost, because raft returned entries as
 /// committed while they were still being written (etcd #14370). Comparing the committed entries with the unstable ones
-/// of the same Ready is not enough; see [`should_wait_wal_sync`]. With raft 0.7 this is never true, which is asserted
-/// for every Ready.
+/// of the same Ready, as etcd's `shouldWaitWALSync` does, is not enough. With raft 0.7 this is never true, which is
+/// asserted for every Ready.
 #[must_use]
 pub fn must_persist_before_apply(committed: &[Entry], durable_index: u64) -> bool {
     committed.last().is_some_and(|last| last.index > durable_index)

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::Core;
 use crate::{PeerState, PeerStatus, Role, Status, Vitals};
 
+/// # State
 impl Core {
     /// Term, role, leader, commit and applied index.
     #[must_use]

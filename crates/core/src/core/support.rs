@@ -28,6 +28,7 @@ impl Support {
     }
 }
 
+/// # Idle nodes
 impl Core {
     /// Reports which peers are alive, for a driver that watches the peers' hosts and starts all
     /// [campaigns](Self::handle_campaign) itself. Call it before each tick, and whenever the lists change.

@@ -56,6 +56,7 @@ impl Transfer {
     }
 }
 
+/// # Leadership, and stalled or full disks
 impl Core {
     /// Starts to transfer leadership to `to`. A later change of the leader shows whether `to` has taken over. If a
     /// transfer is under way, `to` replaces its target, and gets the rest of its time.

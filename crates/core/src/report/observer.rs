@@ -188,7 +188,7 @@ stats! {
     writes,
     /// Syncs of the log; far fewer than writes means that group commit works.
     syncs,
-    /// Heartbeats that left later than twice their interval (etcd's `heartbeat_send_failures_total`, O11).
+    /// Heartbeats that left later than twice their interval (etcd's `heartbeat_send_failures_total`).
     heartbeats_late,
     /// Ticks skipped, because a snapshot was being installed or the node thread was late.
     ticks_skipped,
@@ -210,7 +210,7 @@ stats! {
     snapshots_send_failed,
     /// Snapshots received from a leader and installed.
     snapshots_installed,
-    /// How often the disk was stalled for longer than an election timeout (O12).
+    /// How often the disk was stalled for longer than an election timeout.
     disk_stalls,
     /// How often the apply loop was stalled for longer than an election timeout.
     apply_stalls,

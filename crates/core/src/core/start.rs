@@ -1,0 +1,132 @@
+//! Creates a core from the state that a boot has recovered.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use oarlock_membership::Configuration;
+use raft::RawNode;
+
+use super::{
+    Core, activity, apply_stall, commit, disk_stall, full_disk, future_voter, inflight, lease,
+    members, pipeline, priority, proposals, reads, restoring, stuck_followers, support, ticks,
+    transfer,
+};
+use crate::bootstrap::Recovered;
+use crate::{Config, LogView, Role, StartError};
+
+/// # Starting
+impl Core {
+    /// A core that continues where the log ends. Everything in `recovered` is durable.
+    ///
+    /// `view` reads the log and offers followers the snapshot that the log begins with, if there is one.
+    ///
+    /// # Errors
+    /// [`StartError::Config`] and [`StartError::MaxLearners`]; [`StartError::Raft`] if raft-rs refuses what was
+    /// recovered, which the boot checks should have found before.
+    pub fn new(
+        config: &Config,
+        recovered: &Recovered,
+        mut view: LogView,
+    ) -> Result<Self, StartError> {
+        config.validate()?;
+        recovered.check_max_learners()?;
+
+        view.fetch_elsewhere();
+
+        let applied = recovered.applied();
+        let conf_state = recovered.snapshot.as_ref().map(|mark| &mark.conf_state);
+        let conf_state =
+            conf_state.map(oarlock_logstore::convert::conf_state_to_record).unwrap_or_default();
+        let configuration = Configuration::from_conf_state(&conf_state).map_err(refused_by_raft)?;
+
+        let logger = crate::raft_logger(slog::o!());
+        let mut raw = RawNode::new(&raft_config(config, recovered), view, &logger)
+            .map_err(refused_by_raft)?;
+        if config.join_by_snapshot && recovered.last_index == 0 {
+            // Like `RawNode::request_snapshot`, which refuses an empty log. Appends are rejected until a snapshot
+            // arrives.
+            raw.raft.pending_request_snapshot = 1;
+        }
+
+        // Random for each data directory, and different at each start.
+        let drawn = recovered.birth.rotate_left(32) ^ recovered.incarnation;
+        let seed = config.seed.unwrap_or(drawn) ^ recovered.id;
+        let mut inflight = inflight::Inflight::new(config);
+        inflight.follow(recovered.id, &configuration);
+
+        Ok(Self {
+            max_msg_bytes: config.max_size_per_msg,
+            max_request_bytes: config.max_request_bytes,
+            max_apply_bytes: config.max_apply_bytes,
+            catch_up: config.snapshot_catchup_entries,
+            cluster: Arc::new(recovered.cluster.clone()),
+            present: configuration.contains(recovered.id),
+            removed_members: members::removed_members(
+                recovered.id,
+                &recovered.cluster,
+                &configuration,
+            ),
+            configuration,
+            births: recovered.births.clone(),
+            removed: false,
+            rescue_epoch: recovered.rescue_epoch,
+            quarantined: None,
+            summaries: None,
+            commit_at_start: recovered.hard_state.commit,
+            ticks: ticks::Ticks::new(seed),
+            support: support::Support::default(),
+            activity: activity::Activity::default(),
+            transfer: transfer::Transfer::new(config),
+            stall: disk_stall::DiskStall::default(),
+            apply_stall: apply_stall::ApplyStall::default(),
+            full_disk: full_disk::FullDisk::new(config),
+            stuck: stuck_followers::StuckFollowers::new(config),
+            pipeline: pipeline::Pipeline::new(
+                raw.raft.raft_log.last_index(),
+                &raw.raft.hard_state(),
+                applied,
+            ),
+            inflight,
+            proposals: proposals::Proposals::new(config),
+            changes: members::PendingChanges::default(),
+            reads: reads::Reads::new(recovered.id, recovered.incarnation, config.election_ticks),
+            lease: lease::Lease::new(config, recovered),
+            priorities: priority::Priorities::default(),
+            future_voter: future_voter::FutureVoter::default(),
+            restoring: restoring::Restoring::new(config),
+            rises: recovered.rises.clone(),
+            ids: recovered.ids.clone(),
+            chosen: commit::ChosenCommands::new(config, recovered.last_index),
+            nonce: recovered.nonce,
+            applied,
+            told_commit: 0,
+            awaited_commit: if config.defer_commit_notices { 0 } else { u64::MAX },
+            learners_trail_leader: config.learners_trail_leader,
+            last_role: (recovered.hard_state.term, Role::Follower, 0),
+            backpressure: None,
+            events: VecDeque::new(),
+            raw,
+        })
+    }
+}
+
+fn raft_config(config: &Config, recovered: &Recovered) -> raft::Config {
+    raft::Config {
+        id: recovered.id,
+        election_tick: config.election_ticks as usize,
+        heartbeat_tick: 1,
+        applied: recovered.applied(),
+        max_size_per_msg: config.max_size_per_msg,
+        max_inflight_msgs: config.max_inflight_msgs,
+        check_quorum: config.check_quorum,
+        pre_vote: config.pre_vote,
+        batch_append: false, // it can announce the commit of entries that only the leader has (O21)
+        max_uncommitted_size: config.max_uncommitted_bytes,
+        skip_bcast_commit: true, // see `Core::tell_commit`
+        ..raft::Config::default()
+    }
+}
+
+fn refused_by_raft(error: impl std::fmt::Display) -> StartError {
+    StartError::Raft(error.to_string())
+}
