@@ -104,6 +104,7 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let urls = [("a", ["http://a:2380"]), ("b", ["http://b:2380"]), ("c", ["http://c:2380"])];
     let cluster = Cluster::from_initial("counters", &urls)?;
     let network = MemNetwork::new(1);
+
     let (mut members, mut nodes) = (Vec::new(), Vec::new());
     for founder in cluster.members() {
         let first_boot = Boot::New { id: founder.id, cluster: cluster.clone() };
@@ -117,10 +118,12 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
         let request = session.request(1_u64.to_be_bytes().to_vec());
         let leader = nodes[0].until_leader(Duration::from_secs(30)).wait()?;
         let place = nodes.iter().position(|node| node.id() == leader).ok_or("an unknown leader")?;
+
         let first_attempt = nodes[place].propose_once(&request);
         if count % 2 == 0 {
             let _lost_answer = first_attempt.wait(); // otherwise the leader dies with the request under way
         }
+
         members[place].log = members[place].log.crash(); // loses what was not synced
         nodes[place].shutdown();
 

@@ -42,6 +42,7 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let (dir, host) = (tempfile::tempdir()?, host());
     let authority = Authority::new("the counters' CA")?;
     let peers = [7021, 7022, 7023].map(|port| format!("https://{host}:{port}"));
+
     // The first start blocks until all members answer. So each gets a thread, in place of its own process.
     let mut starts = Vec::new();
     for (name, url) in ["a", "b", "c"].into_iter().zip(&peers) {
@@ -51,6 +52,7 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
         starts
             .push(thread::spawn(move || setup.start(&peers, StartMode::Plain, Counter::default())));
     }
+
     let mut nodes = Vec::new();
     for start in starts {
         nodes.push(start.join().map_err(|_| "a start has panicked")??);

@@ -61,6 +61,7 @@ impl StateMachine for Counter {
     fn restore(&mut self, _: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError> {
         let mut bytes = Vec::new();
         content.read_to_end(&mut bytes)?;
+
         let (count, resets) = match self.level {
             0 => (bytes.as_slice(), [0; 8]),
             _ => {
@@ -100,6 +101,7 @@ impl Member {
         let recovered = boot(&mut self.log, &self.snapshots, how)?;
         let transport = Arc::new(network.endpoint(recovered.identity()));
         let config = Config::new().heartbeat_interval(Duration::from_millis(10)).snapshot_count(20);
+
         let (log, snapshots) = (Box::new(self.log.clone()), Arc::new(self.snapshots.clone()));
         let counter = Counter { reads, ..Counter::default() };
         let node =
@@ -129,6 +131,7 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let urls = [("a", ["http://a:2380"]), ("b", ["http://b:2380"]), ("c", ["http://c:2380"])];
     let cluster = Cluster::from_initial("counters", &urls)?;
     let network = MemNetwork::new(1);
+
     let mut members = Vec::new();
     for id in cluster.members().map(|member| member.id) {
         let (log, snapshots) = (MemStore::new(), MemSnapshots::new());
@@ -136,6 +139,7 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
         member.start(0, &Boot::New { id, cluster: cluster.clone() }, &network)?;
         members.push(member);
     }
+
     let soon = Duration::from_secs(10);
     let add = |member: &Member, step: u64| {
         member.node().propose(step.to_be_bytes().to_vec()).wait().map(|applied| applied.output)

@@ -117,6 +117,7 @@ impl Member {
         let transport = Arc::new(network.endpoint(recovered.identity()));
         let config = Config::new().heartbeat_interval(Duration::from_millis(10));
         let node = NodeBuilder::new(config, recovered, Box::new(log), Arc::new(snapshots));
+
         let store = Shared::new(Store::default(), 64 << 20); // for slow readers
         let machine = Machine { store, lessor: Arc::default(), begun: Instant::now() };
         let node = node.start(machine.clone(), |handler| {
@@ -203,6 +204,7 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let renewed: Vec<_> =
         members.iter().filter_map(|m| m.renew(session.id).transpose()).collect::<Result<_, _>>()?;
     assert_eq!(renewed, [Renewal::Renewed(1)], "by the leader alone");
+
     let begun = Instant::now();
     while members[1].get("worker")?.is_some() {
         members.iter().try_for_each(Member::end_leases)?;

@@ -50,6 +50,7 @@ impl<L: LogStore> Member<L> {
         let mut recovered = boot(&mut log, &MemSnapshots::new(), how)?;
         recovered.promise(&mut log, &config)?;
         let view = recovered.view(log.reader(), LogView::DEFAULT_BUDGET)?;
+
         Ok(Self {
             id: recovered.id,
             core: Core::new(&config, &recovered, view)?,
@@ -101,6 +102,7 @@ impl<L: LogStore> Member<L> {
         if persist.install.is_some() {
             return Err("a leader sent a snapshot, which this loop cannot restore".into());
         }
+
         self.send(now.messages)?; // a leader replicates while it writes (O4)
         self.held.hold(after_persist); // votes and acknowledgements wait for the write (O7)
 
@@ -111,6 +113,7 @@ impl<L: LogStore> Member<L> {
         if persist.must_sync {
             self.log.sync()?;
         }
+
         self.core.handle_persisted(persist.number);
         self.release_held()?;
         self.apply(apply)
@@ -171,11 +174,13 @@ fn run_until<L: LogStore>(members: &mut [Member<L>], expected: &[&str]) -> Resul
             member.drive()?;
             in_flight.extend(member.outbox.drain(..).map(|envelope| (member.id, envelope)));
         }
+
         for (from, envelope) in in_flight {
             if let Some(receiver) = members.iter_mut().find(|member| member.id == envelope.to) {
                 receiver.receive(from, envelope)?;
             }
         }
+
         if members.iter().all(|member| member.lines == expected) {
             return Ok(());
         }

@@ -60,6 +60,7 @@ fn apply_loop(mut queue: ApplyQueue<usize>, mut store: Store) -> Store {
                 Step::Members(_) => {} // of no interest here
             }
         }
+
         if transaction.applied != store.applied {
             transaction.commits += 1;
             store = transaction; // the commit
@@ -68,6 +69,7 @@ fn apply_loop(mut queue: ApplyQueue<usize>, mut store: Store) -> Store {
             apply.answer(&command, lines);
         }
         apply.done();
+
         if queue.snapshot_due(0) {
             queue.snapshot(Box::new(store.clone()));
         }
@@ -88,6 +90,7 @@ fn start(
     let transport = Arc::new(network.endpoint(recovered.identity()));
     let config = Config::new().heartbeat_interval(Duration::from_millis(10)).snapshot_count(100);
     let builder = NodeBuilder::new(config, recovered, Box::new(log), Arc::new(snapshots));
+
     // The store knows the last applied index, so nothing is applied to it twice.
     let (node, queue) = builder.start_handoff(store.applied, |handler| {
         transport.start(handler);

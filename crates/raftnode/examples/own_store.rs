@@ -117,9 +117,11 @@ impl LogReader for MapReader {
         if low >= high {
             return Ok(Vec::new());
         }
+
         let current = self.0.read();
         current.state.check_index(low)?;
         current.state.check_index(high - 1)?;
+
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for index in low..high {
             let entry = current.entry(index)?;
@@ -173,6 +175,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (mut store, snapshots) = (MapStore::open(Disk::default())?, SnapshotFiles::open(&dir)?);
     let cluster = Cluster::from_initial("token", &[("a", ["http://127.0.0.1:2380"])])?;
     let id = cluster.member_by_name("a").ok_or("a is not listed")?.id;
+
     let founded = boot(&mut store, &snapshots, &Boot::New { id, cluster })?;
     let restarted = boot(&mut MapStore::open(store.disk)?, &snapshots, &Boot::Restart)?;
     assert_eq!((restarted.id, restarted.last_index), (id, founded.last_index));

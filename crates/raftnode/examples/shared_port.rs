@@ -109,6 +109,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let (member, list) = (setup(0, "first"), urls.clone());
     let first = on_thread(move || member.restore(&list[..1], 0, &mut *existing, Visits::default()))
         .await??;
+
     first.add_voter(Member::joining([&urls[1]], 1)).await?;
     let (member, list) = (setup(1, "second"), urls.clone());
     let second =

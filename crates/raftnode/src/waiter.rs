@@ -162,6 +162,7 @@ impl<T, E: Abandoned> Resolver<T, E> {
             slot.filled.notify_all();
             state.waker.take()
         };
+
         if let Some(waker) = waker {
             waker.wake();
         }

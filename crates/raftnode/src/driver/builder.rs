@@ -297,6 +297,7 @@ impl NodeBuilder {
         let spawn = self.apply_thread.take();
         let (start, machine) = self.restore(machine, None)?;
         let Launched { handle, queue, finished } = start.launch(connect)?;
+
         let apply = move || ApplyLoop::new(queue, machine).serve(finished);
         let thread = match spawn {
             Some(spawn) => spawn(Box::new(apply)),
@@ -331,6 +332,7 @@ impl NodeBuilder {
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<(NodeHandle<R>, ApplyQueue<R>), StartError> {
         let mut start = self.prepare(applied, None)?;
+
         let mut content = None;
         if let Some(id) = start.parts.to_restore() {
             start.record_restore(id)?;
@@ -339,6 +341,7 @@ impl NodeBuilder {
             shared.begins_with_restore.store(true, Ordering::Relaxed); // before the transport or a caller can ask
             shared.publish(|published| published.vitals.applied = 0);
         }
+
         // The node cannot flush such a loop's data, so the record of a repeated restore stays (O57).
         let ends_first_restore = applied < start.parts.recovered.applied();
         let members = Step::Members(Arc::new(start.parts.recovered.cluster.clone()));
@@ -371,9 +374,11 @@ impl NodeBuilder {
         let (shared, log) = (Arc::clone(&parts.shared), store.reader());
         let core = parts.core(&mut *store)?;
         let (writer, jobs) = HostedWriter::new(store, Arc::clone(&shared));
+
         if let Some(answerer) = answerer {
             shared.answers.start_hosted(answerer, Arc::clone(&shared.runtime));
         }
+
         let (node, running, queue) = parts.assemble(core, log, (jobs, None, None), connect)?;
         let mut apply = ApplyLoop::new(queue, machine);
         let hosted =
@@ -391,9 +396,11 @@ impl NodeBuilder {
         self.machine_level = machine.max_level();
         self.keeps_own_data = machine.keeps_own_data();
         let mut start = self.prepare(applied, host)?;
+
         let NodeParts { shared, recovered, .. } = &start.parts;
         shared.session_level.store(machine.session_level(), Ordering::Relaxed);
         let mut machine = Machine::new(machine, recovered.cluster.levels().machine);
+
         if let Some(id) = start.parts.to_restore() {
             start.restore(&mut machine, id, applied)?;
         }
@@ -415,6 +422,7 @@ impl NodeBuilder {
             if needs_levels { config.clone().max_levels(Levels::ALL) } else { config.clone() };
         let reads = handshake::supported_levels(self.machine_level);
         let gate = handshake::level_gate(reads, &allowed, &recovered)?;
+
         // With a stale term, vote or incarnation, the node could vote twice, and answer new proposals with the results
         // of old ones.
         if !recovered.is_of(&store.state()?) {
@@ -425,6 +433,7 @@ impl NodeBuilder {
         recovered.check_applied(applied)?;
         let applied = recovered.trusted_index(applied)?;
         recovered.check_max_learners()?;
+
         let Self { observer, attributes, data_dir, queries, answerer, .. } = self;
         let mut shared =
             NodeState::new(config, &recovered, snapshots, observer, gate, attributes, host);
@@ -514,12 +523,14 @@ impl PreparedNode {
             writer.make_way_for_peers().map_err(StartError::Thread)?;
             None
         };
+
         let answers = answerer.map(|answerer| shared.answers.start(answerer)).transpose();
         let answers = answers.map_err(StartError::Thread)?; // it ends with `shared`
 
         let (finished, apply_done) = channel();
         let (node, running, queue) =
             parts.assemble(core, log, (writer, watcher, Some(apply_done)), connect)?;
+
         let thread = thread::Builder::new().name("oarlock-node".into()).spawn(move || node.run());
         let thread = thread.map_err(|error| {
             // The closure was dropped, and with it the node, the log and the queues.
@@ -527,6 +538,7 @@ impl PreparedNode {
             shared.publish(|published| published.end = Some(NodeEnd::Stopped)); // so that `running` does not wait
             StartError::Thread(error)
         })?;
+
         *running.threads.lock() = answers.into_iter().chain([thread]).collect();
         let handle = NodeHandle::new(running);
         shared.check_membership(None).map_err(StartError::Thread)?; // an error drops the handle, and so stops the node
@@ -564,6 +576,7 @@ impl NodeParts {
         if shared.keeps_own_data {
             record_own_data(&mut *store)?;
         }
+
         let view = recovered.view(store.reader(), shared.config.tail_cache_bytes)?;
         // raft-rs panics on a log that contradicts itself.
         let core = AssertUnwindSafe(|| Core::new(&shared.config, recovered, view));
@@ -584,12 +597,14 @@ impl NodeParts {
         if shared.is_hosted {
             core.disable_read_overlap();
         }
+
         // A host recognizes older copies by its own record of starts, once for all its groups.
         if !shared.is_hosted {
             core.compare_logs(&recovered);
             shared
                 .publish(|published| published.summary = core.log_summary().cloned().map(Box::new));
         }
+
         let mut waiters = Waiters::new(recovered.id, recovered.incarnation);
         waiters.epoch = shared.now();
         waiters.timing =
@@ -609,6 +624,7 @@ impl NodeParts {
         let stop = Arc::new(AtomicBool::new(false));
         let applier = Applier::new(&core, &recovered, applied, shared.gate.lock().own());
         shared.publish_term_ends(&applier);
+
         let (jobs, pulled) = channel();
         let queue = ApplyQueue::new(
             pulled,
@@ -618,6 +634,7 @@ impl NodeParts {
             applier,
             &recovered,
         );
+
         let reader = Reader::new(log, Arc::clone(&shared), Arc::clone(&stop));
         let apply = Some(ApplyJobs::new(jobs, Arc::clone(&shared)));
         let threads = Threads { writer, reader, apply, apply_done, stop, _watcher: watcher };

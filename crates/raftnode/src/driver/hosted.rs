@@ -48,6 +48,7 @@ impl Hosted {
     ) -> Self {
         let (writer, apply) = (Mutex::new(Some(writer)), Mutex::new(Some(apply)));
         let parts = Arc::new(Parts { shared, event_loop: Mutex::new(event_loop), writer, apply });
+
         let _ = parts.shared.hosted_loop.set(Arc::downgrade(&parts) as Weak<dyn EventLoop>); // set here only
         parts.shared.runtime.wake(Work::Pass);
         Self(parts)

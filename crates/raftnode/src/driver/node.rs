@@ -131,6 +131,7 @@ impl Node {
         } else {
             out.peers.begin_replay(&*transport, recovered);
         }
+
         let mut node = Self {
             settings: shared.config.clone(),
             backlog: backlog::Backlog::default(),
@@ -173,10 +174,12 @@ impl Node {
         self.flow.awaits_tick = false;
         self.publish_counters();
         self.raise_levels();
+
         if self.out.peers.is_replaying() {
             self.update_peers();
         }
         self.reconnect_disputed_peers();
+
         self.core.propose_awaited_promotion(|| self.shared.next_id()); // once it has caught up (M4)
         self.compaction.request();
         let peers = self.shared.connected(&self.out.peers.ids().collect());
@@ -203,6 +206,7 @@ impl Node {
                 ack.send(&self.shared);
             }
         }
+
         if !is_routine || self.ticker.is_inert() {
             self.shared.runtime.wake(Work::Write);
         }

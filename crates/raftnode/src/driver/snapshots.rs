@@ -57,12 +57,14 @@ pub(super) fn check(store: &dyn SnapshotStore, recovered: &Recovered) -> Result<
             Err(error) => Err(error.into()),
         };
     }
+
     let found = match store.newest(&|_| true)? {
         None => newest_stored(store)?, // the head of a skipped snapshot may still be readable
         intact => intact,
     };
     let Some(found) = found else { return Ok(()) };
     let Ok(SnapshotHead { cluster, .. }) = read_head(store, found) else { return Ok(()) };
+
     // A rescue leaves snapshots with the former cluster id.
     if cluster.id() != recovered.cluster.id() && cluster.epoch() >= recovered.rescue_epoch {
         return Err(StartError::ForeignSnapshots { found, cluster: cluster.id() });
@@ -83,6 +85,7 @@ pub(super) fn purge(shared: &Arc<NodeState>, keep_from: u64) {
             );
         }
     };
+
     let spawned = shared.spawn(JobKind::Purge, purge);
     if let Err(error) = spawned {
         log::warn!(

@@ -199,12 +199,15 @@ impl NodeState {
         let inbox = Inbox::new(config.max_waiting_proposals, host.clone());
         let is_hosted = host.is_some();
         let runtime = host.unwrap_or_else(|| Arc::new(OwnThreads));
+
         let mut vitals = Vitals::default();
         (vitals.term, vitals.commit) = (recovered.hard_state.term, recovered.hard_state.commit);
         vitals.applied = recovered.applied();
+
         let questions = OutgoingQuestions::new(config.election_timeout());
         let start_nonce = runtime.random().max(1);
         let sequence = sequence_base(recovered.incarnation, is_hosted.then_some(start_nonce));
+
         Self {
             id: recovered.id,
             is_hosted,
@@ -344,6 +347,7 @@ impl NodeState {
             published.vitals.applied = published.vitals.applied.max(published.applied_by_loop);
             published.end.clone()
         };
+
         self.changed.notify_all();
         if let Some(end) = end {
             self.ended.notify_all();
@@ -361,6 +365,7 @@ impl NodeState {
         if let Some(end) = self.read(|published| published.end.clone()) {
             return Pending::ready(Ok(end));
         }
+
         if waiters.len() == waiters.capacity() {
             waiters.retain(Resolver::is_awaited);
         }
@@ -422,6 +427,7 @@ impl NodeState {
         if self.is_hosted && self.vitals().leader == 0 {
             self.runtime.wake(Work::Pass); // its owner may wait for a reason to run it (H26)
         }
+
         let mut published = self.published.lock();
         loop {
             if let Some(found) = found(&published) {

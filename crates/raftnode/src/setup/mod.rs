@@ -221,6 +221,7 @@ impl NodeSetup {
         // The state machine's own data would be ahead of the new member's log.
         self.joins.repairs =
             mode == StartMode::Repair && !machine.keeps_own_data() && machine.applied_index() == 0;
+
         let goal = match mode {
             StartMode::Rescue => Goal::Rescue(Rescue {
                 options: Standalone { again: true, ..Standalone::new(UncommittedTail::Keep) },
@@ -309,6 +310,7 @@ impl NodeSetup {
         if self.dir.as_os_str().is_empty() {
             return Err(SetupError::NoDirectory);
         }
+
         let level = machine.max_level();
         Ok(Intent {
             token: self.token.clone(),
@@ -350,9 +352,11 @@ impl NodeSetup {
         let markers = self.disk().markers();
         self.joins.listed.extend(markers.former_urls()?);
         markers.end_repair()?;
+
         let is_new = intent.goal.may_join() && recovered.incarnation == 1;
         let url = self.url.clone();
         let node = self.start_node(intent, log, recovered, machine)?;
+
         if is_new {
             catch_up(&node).map_err(|reason| SetupError::NotReached { url, reason })?;
         } else if may_be_misplaced {
@@ -371,14 +375,17 @@ impl NodeSetup {
         let check = std::mem::replace(&mut self.check, Box::new(|_, _| Ok(())));
         check(&log, recovered.reached_levels()).map_err(SetupError::Check)?;
         let transport = self.bind(recovered.identity())?;
+
         let config = self
             .config
             .clone()
             .max_levels(self.max_levels())
             .wait_for_founders(self.config.wait_for_founders.unwrap_or(false));
+
         let has_tls = self.url.starts_with("https://");
         let joins =
             JoinHandler::new(JoinRules { has_tls, ..self.joins }, intent, &recovered, log.reader());
+
         let snapshots = log.snapshots();
         let builder = NodeBuilder::new(config, recovered, Box::new(log), snapshots);
         let builder = builder.publish(&self.url, Vec::new()).peer_urls([&self.url]);
@@ -422,12 +429,14 @@ fn catch_up<R: Send + 'static>(node: &NodeHandle<R>) -> Result<(), String> {
             break;
         }
     }
+
     if let Some(end) = node.end() {
         return Err(format!("the node has ended: {end}"));
     }
     if node.vitals().commit > 0 || node.leader() != 0 {
         return Ok(());
     }
+
     let refusal = node.status().links.into_iter().find_map(|link| link.refused);
     Err(refusal.map_or_else(
         || "check that the URL leads here, and that a majority runs".into(),

@@ -34,6 +34,7 @@ impl Program for LibraryProgram<'_, '_> {
                 StartError::StateMachineAhead { applied: self.applied, last_index: 0 }.into()
             );
         }
+
         // The log would keep a URL that cannot be served.
         drop(self.setup.bind(Identity::new(1, 0))?);
         Ok(None)
@@ -70,6 +71,7 @@ impl NodeSetup {
         let in_use = SetupError::InUse { url: self.url.clone() };
         let superseded = SetupError::Superseded { dir: self.dir.clone() };
         let expects_new_url = intent.goal == Goal::Restore || intent.members.len() == 1;
+
         match error {
             SetupError::Start(StartError::Duplicate { .. }) => superseded,
             SetupError::Unwelcome(reason @ Unwelcome::Dialled { .. }) => {

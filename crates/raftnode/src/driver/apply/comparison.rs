@@ -26,6 +26,7 @@ impl<R> ApplyQueue<R> {
         if index <= self.compared {
             return;
         }
+
         let found = match step {
             ComparisonStep::Begin => {
                 if index > self.applier.state_applied() {
@@ -39,6 +40,7 @@ impl<R> ApplyQueue<R> {
             }
             _ => None,
         };
+
         self.publish_comparison();
         if let Some(difference) = found {
             report(&self.shared, &difference);
@@ -98,6 +100,7 @@ fn report(shared: &NodeState, difference: &Difference) {
              a new one"
         );
     }
+
     shared.observer.states_differ(difference);
 }
 

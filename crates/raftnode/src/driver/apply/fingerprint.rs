@@ -19,6 +19,7 @@ pub(crate) fn answer(shared: &Arc<NodeState>, index: u64, fingerprint: Fingerpri
         );
         return;
     }
+
     let worker = Arc::clone(shared);
     let spawned = shared.spawn(JobKind::Fingerprint, move || {
         let found = std::panic::catch_unwind(std::panic::AssertUnwindSafe(fingerprint));

@@ -397,10 +397,12 @@ impl<R: Send + 'static> Apply<'_, R> {
     pub(crate) fn upcoming(&self, entries: usize) -> Option<impl Iterator<Item = Bytes>> {
         let rest = self.queue.rest();
         let next = rest.iter().take(entries);
+
         // Entries that were read from the log's files are not in the CPU caches. Touching them together overlaps the
         // cache misses.
         let ends = next.clone().filter_map(|entry| Some(entry.data.first()? ^ entry.data.last()?));
         std::hint::black_box(ends.fold(0, |sum, byte| sum ^ byte));
+
         let normal = next.filter(|entry| entry.get_entry_type() == EntryType::EntryNormal);
         let commands = normal.filter_map(|entry| match Payload::of(entry) {
             Ok(Payload::Application { data, .. }) => Some(data),

@@ -93,6 +93,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
         self.begin_step()?;
         let Work::Entries { rest, .. } = &mut self.work else { return Ok(None) };
         let Some(entry) = rest.next() else { return Ok(None) };
+
         match self.applier.take_command(entry)? {
             Action::Command(command) => {
                 fail_point!(
@@ -117,6 +118,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
                 None if self.is_at_command() => return Ok(None),
                 None => {}
             }
+
             match &mut self.work {
                 Work::Nothing | Work::Restored { .. } => return Ok(None),
                 Work::Entries { rest, .. } => {
@@ -160,6 +162,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
     fn restore(&mut self, restore: Restore) -> Result<(), NodeError> {
         let Restore { mark, head: announcement } = restore;
         let (index, id) = (mark.index, mark.id());
+
         let (head, content) = self.applier.begin_restore(index, || {
             fail_point!(
                 "raftBeforeApplySnap",
@@ -169,6 +172,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
             self.shared
                 .retry_without_descriptors(|| Ok(open_snapshot(&*self.shared.snapshots, id)?))
         })?;
+
         self.machine_level = head.cluster.levels().machine;
         self.push_snapshot(content);
         self.upcoming.push_back(Step::Members(Arc::new(head.cluster.clone())));
@@ -195,6 +199,7 @@ impl<R: Send + 'static> ApplyQueue<R> {
         if self.ended {
             return Ok(());
         }
+
         if let Some(reading) = self.reading.take().filter(|_| self.upcoming.is_empty()) {
             let index = reading.id().index;
             reading.finish().map_err(|error| NodeError::Restore { index, source: error.into() })?; // O58
@@ -255,6 +260,7 @@ fn ask_node(
     fail_point!("beforeApplyOneConfChange", shared.id);
     let (reply, answer) = sync_channel(1);
     shared.ask_node(Control::Members { entry: Box::new(entry), reply });
+
     let members = loop {
         match answer.recv_timeout(STOP_POLL) {
             Ok(members) => break members,

@@ -82,6 +82,7 @@ impl<S: StateMachine> ApplyLoop<S> {
             }
             true
         });
+
         catch_unwind(work).unwrap_or_else(|panic| {
             // A caller's waker may panic too.
             let answer = AssertUnwindSafe(|| answer_held(&self.queue, &mut self.held));
@@ -121,6 +122,7 @@ fn apply_steps<S: StateMachine>(
                 fingerprint::answer(apply.shared(), asked.index, fingerprint); // all members compare this entry (O30)
             }
         }
+
         machine.set_level(apply.machine_level());
         if let Some(step) = step {
             machine.step(step, false)?;
@@ -142,6 +144,7 @@ fn apply_commands<S: StateMachine>(
 ) -> Result<(), ApplyError> {
     let mut lookahead = Lookahead::default();
     let mut pulled = 0;
+
     while apply.queue.is_at_command() {
         if pulled % PREFETCHED == 0
             && let Some(mut upcoming) = apply.upcoming(PREFETCHED)
@@ -149,9 +152,11 @@ fn apply_commands<S: StateMachine>(
             machine.state.prefetch(&mut upcoming);
         }
         pulled += 1;
+
         let Some(command) = apply.queue.pull_command() else { continue };
         let following = apply.queue.rest().len();
         let is_awaited = apply.queue.waiters.is_awaited(command.id, following, &mut lookahead);
+
         match (machine.step(Step::Command(command), is_awaited)?, &mut *held) {
             (Some((command, output)), Some(answers)) => {
                 apply.applied_one();

@@ -32,6 +32,7 @@ impl NodeState {
                 }
                 done => return done,
             };
+
             if pauses == 0 {
                 let (me, error) = (self.own_label(), Chain(&error));
                 log::warn!(

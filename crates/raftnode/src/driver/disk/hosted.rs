@@ -43,6 +43,7 @@ impl HostedWriter {
             self.shared.runtime.wake(Work::Write); // for the jobs that this call leaves
             return 0;
         }
+
         let Self { writer, shared, queue, is_drained, .. } = self;
         let (mut bytes, mut urgency) = (0, Urgency::Routine);
         // Jobs are popped one by one, so that the node does not wait for the queue's lock during an append.
@@ -80,6 +81,7 @@ impl HostedWriter {
             let (writer, shared) = (&mut self.writer, &self.shared);
             guarded(writer, shared, |it| it.sync(written).map(|it| it.deliver(shared, urgency)));
         }
+
         if let Some(writer) = self.writer.take_if(|_| self.is_drained) {
             let _ = catch_unwind(AssertUnwindSafe(|| writer::close(writer))); // the node is stopping anyway
         }

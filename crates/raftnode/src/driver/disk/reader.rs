@@ -39,6 +39,7 @@ impl Reader {
         if self.shared.is_hosted {
             return self.spawn([fetch], None).map_err(failed);
         }
+
         if self.thread.is_none() {
             let ((fetches, queue), (finished, done)) = (channel(), channel());
             self.spawn(queue, Some(finished)).map_err(failed)?;
@@ -71,6 +72,7 @@ impl Reader {
             if let Err(panic) = std::panic::catch_unwind(serve) {
                 shared.inbox.control(Control::Failed(panicked("oarlock-reader", &*panic)));
             }
+
             drop(log); // before the end of the thread is announced
             drop(finished);
         })

@@ -60,6 +60,7 @@ impl<R: Send + 'static> NodeHandle<R> {
         if let Ok(Ok(status)) = self.request_status().wait_timeout(Duration::from_secs(1)) {
             return status;
         }
+
         let (mut status, vitals) = self.shared().read(|published| {
             (published.status.as_deref().cloned().unwrap_or_default(), published.vitals)
         });

@@ -94,10 +94,12 @@ impl<R: Send + 'static> NodeHandle<R> {
     pub fn reconfigure(&self, config: Config) -> Result<(), ConfigError> {
         let shared = self.shared();
         shared.config.check_change(&config)?;
+
         let mut settings = shared.settings.lock();
         shared.max_request_bytes.store(config.max_request_bytes, Ordering::Relaxed);
         *settings = config;
         drop(settings);
+
         shared.inbox.control(Control::Reconfigured);
         Ok(())
     }

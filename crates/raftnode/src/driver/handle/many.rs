@@ -72,6 +72,7 @@ impl<R: Send + 'static> NodeHandle<R> {
         let shared = self.shared();
         let max = shared.max_request_bytes.load(Ordering::Relaxed);
         let is_stalled = shared.inline_write.is_stalled(); // the node thread itself hangs in a write (O12)
+
         let mut refused = Vec::new();
         let (mut requests, mut waiters) = (Vec::new(), Vec::new());
         for (number, data) in proposals {
@@ -87,6 +88,7 @@ impl<R: Send + 'static> NodeHandle<R> {
                 requests.push(Data::Propose { proposal, deadline });
             }
         }
+
         // Registered first: an answer may come before `Inbox::requests` returns.
         let max = shared.max_pending_bytes();
         let not_registered = self.waiters().register_many(deadline, max, waiters);
@@ -97,12 +99,14 @@ impl<R: Send + 'static> NodeHandle<R> {
                 _ => true,
             });
         }
+
         // Only a lone proposal may run the loop on this thread. Under load, the node thread builds larger batches.
         let (not_taken, reason) = if requests.len() == 1 && self.proposals_pending() == 1 {
             shared.inbox.with_caller_runs(|inbox| inbox.requests(requests))
         } else {
             shared.inbox.requests(requests)
         };
+
         let error = reason.into_error(ProposeError::Busy, ProposeError::Stopped);
         for (_, waiter, error) in not_registered {
             if let Waiter::Numbered(numbered) = waiter {

@@ -79,12 +79,14 @@ impl<R: Send + 'static> NodeHandle<R> {
                 return Pending::ready(Err(error.into()));
             }
         }
+
         let id = self.shared().next_id();
         let request = self.with_learner_limit(request);
         let level = match request.max_learners() {
             Some(_) => Some(LEARNER_LIMITS),
             None => (!request.is_plain()).then_some(MEMBER_REQUESTS),
         };
+
         let (kind, data) = request.proposed_by(id).encode();
         let kind = match kind {
             EntryKind::ConfChange => ForwardKind::ConfChange,

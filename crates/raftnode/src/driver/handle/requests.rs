@@ -34,6 +34,7 @@ impl<R: Send + 'static> NodeHandle<R> {
         if data.len() > max {
             return Pending::ready(Err(ProposeError::TooLarge { bytes: data.len(), max }));
         }
+
         let id = self.shared().next_id();
         let (resolver, pending) = pending();
         self.submit(proposal(id, data), deadline, Waiter::Apply(resolver));
@@ -45,6 +46,7 @@ impl<R: Send + 'static> NodeHandle<R> {
             // The node thread itself hangs in a write (O12).
             return waiter.refuse(ProposeError::Busy(Busy::DiskStalled));
         }
+
         let id = proposal.id();
         // Register first: the answer may come before `Inbox::data` returns.
         let max = self.shared().max_pending_bytes();
@@ -52,6 +54,7 @@ impl<R: Send + 'static> NodeHandle<R> {
         if !self.node.waiters.register(id, deadline, (bytes, max), waiter) {
             return;
         }
+
         if let Err(reason) = self.shared().inbox.data(Data::Propose { proposal, deadline }) {
             let error = reason.into_error(ProposeError::Busy, ProposeError::Stopped);
             self.node.waiters.refuse(id, error);

@@ -44,6 +44,7 @@ impl<R: Send + 'static> NodeHandle<R> {
 impl<R> Running<R> {
     pub(super) fn shutdown(&self, transfer_until: Option<Instant>) -> NodeEnd {
         self.shared.inbox.control(Control::Stop { transfer_until });
+
         let patience = transfer_until
             .map_or(Duration::ZERO, |until| until.saturating_duration_since(self.shared.now()));
         let timeout = self.shared.config.stop_timeout.saturating_add(patience);

@@ -54,6 +54,7 @@ impl Node {
         if patience <= config.heartbeat_interval * usual {
             return usual;
         }
+
         let needed = patience.div_duration_f32(config.heartbeat_interval).ceil() as u32;
         needed.min(config.election_ticks.saturating_mul(MAX_OVERLOADED_TIMEOUTS))
     }
@@ -66,6 +67,7 @@ impl Node {
         if !has_progress && !self.ticker.is_postponed() {
             return;
         }
+
         let is_steady = self.sleep.is_watched()
             && self.max_intervals() > 1
             && !self.flow.awaits_tick
@@ -79,6 +81,7 @@ impl Node {
             }
             return;
         }
+
         let interval = config.heartbeat_interval;
         if has_progress {
             let intervals = self.allowed_intervals();
@@ -98,6 +101,7 @@ impl Node {
             self.ticker.postpone(until, intervals);
             self.out.heartbeats.reset(); // the next one is not late (O11)
         }
+
         // A peer that comes back with a shorter log is compared with these positions (M1).
         if vitals.role == Role::Leader && self.flow.published.is_none_or(|at| now >= at + interval)
         {

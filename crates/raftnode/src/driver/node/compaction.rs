@@ -170,6 +170,7 @@ impl Node {
             self.compaction.requests = SnapshotRequests::default();
             return;
         };
+
         let id = Hex(self.shared.id);
         if len == 0 {
             log::info!(id:%, index; "the state machine's own data is durable up to entry {index}");

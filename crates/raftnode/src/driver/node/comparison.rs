@@ -50,6 +50,7 @@ impl Node {
             return;
         }
         self.comparisons.next = self.shared.after(interval); // on followers too, which may lead by then
+
         let is_alone = self.core.cluster().members().count() < 2;
         if self.core.vitals().role != Role::Leader
             || is_alone
@@ -68,6 +69,7 @@ impl Node {
     /// Proposes this member's fingerprint until the log holds it, unless the next comparison begins before.
     pub(super) fn propose_fingerprint(&mut self, now: Instant) {
         let Some(own) = self.comparisons.fingerprint.take_if(|own| own.due <= now) else { return };
+
         let is_missing = self.shared.read(|published| {
             let known = &published.comparison;
             known.index == own.index && !known.answered.contains(&self.shared.id)

@@ -14,6 +14,7 @@ impl Node {
         if self.callers.conditions.len() >= self.shared.config.max_waiting_proposals {
             return waiter.resolver.resolve(Err(WaitError::Busy(Busy::Requests)));
         }
+
         let commit = self.core.vitals().commit;
         match condition {
             Condition::Compacted(index) if index > commit => {

@@ -131,6 +131,7 @@ impl Node {
             id:% = Hex(self.shared.id), index;
             "the state was replaced by the leader's snapshot of entry {index}"
         );
+
         self.compaction.compactor.restored(
             &mut self.core,
             mark,
@@ -138,10 +139,12 @@ impl Node {
             announcement,
             self.out.snapshots.oldest(),
         );
+
         self.publish_levels();
         self.on_events()?;
         self.publish();
         self.answer_reads();
+
         self.begin_compaction_tasks()?;
         self.shared.subscribers.update(|now| now.snapshot_installed = index);
         Ok(())

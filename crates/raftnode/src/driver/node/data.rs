@@ -82,6 +82,7 @@ impl Node {
                 }
             }
         }
+
         if proposed > 0 {
             self.check_leader_connection(); // an earlier connection must not count as one after these proposals
             self.shared.counters.proposals.add(proposed);
@@ -119,6 +120,7 @@ impl Node {
         if self.core.vitals().is_quarantined {
             return resolver.resolve(Err(ReadError::Quarantined));
         }
+
         let mut leads_in = None;
         if kind == ReadKind::Leadership {
             let leader = self.core.vitals().leader;
@@ -128,6 +130,7 @@ impl Node {
                 return resolver.resolve(Err(ReadError::NotLeader { leader }));
             }
         }
+
         let Some(token) = self.callers.reads.take(resolver, deadline, leads_in) else { return };
         let index = if kind == ReadKind::Lease { self.core.lease_read() } else { None };
         match index {

@@ -56,6 +56,7 @@ impl Node {
                 other => unreachable!("no arm for {other:?}"), // clippy refuses that
             }
         }
+
         self.out.flush();
         Ok(())
     }
@@ -76,8 +77,10 @@ impl Node {
                  and delete that only once the cluster is known to have its data"
             );
         }
+
         self.core.refuse_waiting(&ProposeError::Quarantined);
         self.callers.reads.refuse_all(&ReadError::Quarantined);
+
         let Some(verdict) = verdict else { return Ok(()) };
         if self.shared.ends_at_lost_entries && matches!(verdict, Verdict::LostEntries { .. }) {
             self.ending.end(NodeEnd::Failed(Arc::new(Unwelcome::by_verdict(id, verdict).into())));
@@ -102,6 +105,7 @@ impl Node {
     fn log_promise(&self, by: u64, promise: Duration, enough: bool) {
         let (id, voter, by) = (self.shared.id, self.shared.member_label(by), Hex(by));
         let takes = self.shared.config.promise();
+
         if enough {
             log::info!(
                 id:% = Hex(id), by:%, promise:?, takes:?;
@@ -128,6 +132,7 @@ impl Node {
             ),
             None => log::info!("member {name} takes entries again, or no longer answers"),
         }
+
         self.shared.publish(|published| {
             match since.and_then(|since| self.shared.now().checked_sub(since)) {
                 Some(at) => published.stuck.insert(id, at),
@@ -140,11 +145,13 @@ impl Node {
         let before = self.shared.cluster();
         self.publish_members();
         let cluster = Arc::clone(self.core.cluster());
+
         // A restart applies the changes in its log again, which were logged when they were new.
         let replay_end = self.shared.commit_at_start;
         let is_replay = self.core.applied() < replay_end || self.core.vitals().commit <= replay_end;
         let level = if is_replay { log::Level::Debug } else { log::Level::Info };
         let own = Hex(self.shared.id);
+
         for member in cluster.members() {
             let role = if member.is_learner { "learner" } else { "voter" };
             if before.member(member.id).is_none() {
@@ -157,11 +164,13 @@ impl Node {
                 log::log!(level, local_member:% = own; "member {name} has become a {role}");
             }
         }
+
         for member in before.members() {
             if cluster.member(member.id).is_none() {
                 log::log!(level, local_member:% = own; "removed member {}", Hex(member.id));
             }
         }
+
         self.shared.observer.members_changed(&cluster);
         if !self.core.is_alone() && self.core.configuration().contains(self.shared.id) {
             // Heartbeats must not wait for the disk from now on (O12).
@@ -180,6 +189,7 @@ impl Node {
         if self.shared.read(|published| published.births == births) {
             return;
         }
+
         self.shared.publish(|published| published.births.clone_from(&births));
         for (peer, birth) in births {
             if peer != self.core.vitals().leader && self.shared.links.has_other_birth(peer, birth) {
@@ -193,6 +203,7 @@ impl Node {
         let (own, transport) = (self.shared.id, Arc::clone(self.out.transport()));
         let mut vitals = self.core.vitals();
         vitals.applied = self.core.applied();
+
         self.out.peers.follow(own, &*transport, self.core.cluster(), self.core.gone());
         self.out.peers.track_replay(own, &*transport, self.core.cluster(), &vitals);
     }
@@ -203,9 +214,11 @@ impl Node {
         let removed = self.core.gone().clone();
         self.update_peers();
         self.shared.links.keep(|id| self.out.peers.contains(id));
+
         // Forget only removed peers, and not all unknown ones: a peer may connect before this node has applied its
         // addition.
         self.shared.gate.lock().forget(&removed);
+
         self.shared.publish(|published| {
             published.stuck.retain(|id, _| !removed.contains(id));
             published.removed = removed;
@@ -228,6 +241,7 @@ impl Node {
             id:% = Hex(id), term, leader:% = Hex(leader), role:?;
             "member {me} is {role:?} in term {term}; the leader is {who}"
         );
+
         self.shared.publish(|published| {
             published.vitals = vitals;
             if vitals.role != Role::Leader {
@@ -238,6 +252,7 @@ impl Node {
         if vitals.role == Role::Leader && self.shared.read(has_difference) {
             self.comparisons.begin_at(self.shared.now()); // the last leader may not have acted on it (O30)
         }
+
         self.shared.observer.role_changed(&vitals);
         self.callers.transfers.leader(leader);
         // A majority confirms a leader's term (O31).

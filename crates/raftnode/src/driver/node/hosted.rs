@@ -38,12 +38,14 @@ impl HostedLoop {
             node.update_liveness()?;
             let (paused, reading) = node.core.pending_appends();
             node.shared.runtime.pending_appends(&paused, &reading);
+
             if node.sleep.is_asleep {
                 node.trim();
                 arrivals.trim();
             } else {
                 node.postpone_ticks();
             }
+
             node.update_budget();
             node.shared
                 .is_asleep
@@ -93,11 +95,13 @@ impl Node {
         let leader = self.core.vitals().leader;
         let Some(timeout) = self.core.forward_timeout() else { return self.tick() };
         let Some(backoff) = self.shared.runtime.forward_backoff(leader) else { return self.tick() };
+
         if let Some(shared) = backoff.min_timeout(self.now)
             && shared.get() > timeout.get()
         {
             *timeout = shared;
         }
+
         let before = timeout.get();
         self.tick();
         if let Some(timeout) = self.core.forward_timeout()

@@ -23,6 +23,7 @@ impl Node {
         if self.callers.awaiting_level.is_empty() {
             return;
         }
+
         let levels = self.core.cluster().levels();
         let awaited: BTreeSet<u32> =
             self.callers.awaiting_level.iter().map(|(_, level, _)| *level).collect();
@@ -33,6 +34,7 @@ impl Node {
                 self.core.handle_propose(ready.map(|(forward, ..)| forward));
                 continue;
             }
+
             let needed = Levels { library, ..levels };
             let held_back_by = self.shared.held_back_by(needed);
             let is_blocked = held_back_by.iter().any(|member| member.reads.is_some());
@@ -52,6 +54,7 @@ impl Node {
         if !levels::may_raise(&self.core) {
             return;
         }
+
         let Self { core, shared, .. } = self;
         let (from, connected) =
             (core.rises().applied(), shared.connected(&core.configuration().ids()));
@@ -73,6 +76,7 @@ impl Node {
             return;
         }
         self.shared.gate.lock().follow(self.core.rises());
+
         let cluster = Arc::clone(self.core.cluster());
         let levels = cluster.levels();
         let before = self.shared.read(|published| published.cluster.levels());
@@ -87,6 +91,7 @@ impl Node {
                 "the cluster's data format is now level {levels}; only versions that support it can start on this data"
             );
         }
+
         if levels != before || cluster.history() != self.shared.cluster().history() {
             self.shared.publish(|published| published.cluster = cluster);
         }

@@ -13,11 +13,13 @@ impl Node {
         if self.publisher.has_compared_urls || self.shared.configured_urls.is_empty() {
             return;
         }
+
         let is_due = self.last_published.leads_in().is_some()
             || now.saturating_duration_since(self.started) >= self.shared.config.election_timeout();
         if !is_due || self.core.applied() < self.core.vitals().commit {
             return;
         }
+
         let Some(listed) = self.core.cluster().member(self.shared.id) else { return };
         self.publisher.has_compared_urls = true;
         if !same_urls(&listed.peer_urls, &self.shared.configured_urls) {

@@ -24,12 +24,14 @@ impl Node {
         if is_off || !self.peer_discovery.is_due(has_leader, timeout, now) {
             return;
         }
+
         let members = self.core.cluster().members().map(|member| member.id);
         let others: Vec<_> =
             members.filter_map(|id| Some((id, self.out.peers.urls(id)?.to_vec()))).collect();
         if others.is_empty() || !self.core.is_driven() {
             return;
         }
+
         let shared = Arc::clone(&self.shared);
         let ask = move || {
             let Some(transport) = shared.transport.get() else { return };

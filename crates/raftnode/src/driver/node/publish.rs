@@ -53,22 +53,26 @@ impl Node {
         {
             return;
         }
+
         let vitals = self.core.vitals();
         if vitals.leader == 0
             || self.core.applied() < *self.publisher.replay.get_or_insert(vitals.commit)
         {
             return;
         }
+
         if self.core.cluster().member(self.shared.id).is_none()
             || now < self.shared.attributes.get().1
         {
             return;
         }
+
         self.publisher.due = now + CHECK_INTERVAL;
         let updates = self.unpublished();
         if updates.is_empty() {
             return;
         }
+
         log::debug!("member {} publishes its attributes to the cluster", Hex(self.shared.id));
         let earlier = std::mem::take(&mut self.publisher.last);
         let _ = self.core.cancel(&earlier); // the new proposals replace them, whether they take effect or not

@@ -38,6 +38,7 @@ impl Node {
         if self.core.could_begin_history() && !self.ticker.is_inert() {
             self.raise_levels(); // before the first proposal (M11)
         }
+
         ready_loop::drain(self)?;
         self.compact_if_due()?;
         self.on_events()?;
@@ -50,6 +51,7 @@ impl Node {
     pub(super) fn persisted(&mut self, number: u64) {
         self.backlog.end_writes(number);
         ready_loop::persisted(self, number);
+
         let by_writer = &self.shared.acknowledged_by_writer;
         if !self.backlog.is_writing()
             && by_writer.load(Ordering::Relaxed) > self.core.durable_index()
@@ -97,6 +99,7 @@ impl Driver for Node {
             self.last_published.leads_in().filter(|term| self.core.leads_in() == Some(*term));
         let leadership = (established.or_else(|| self.core.established_in()), vitals.leader);
         let leads_alone = leadership.0.is_some() && self.core.is_alone();
+
         let current = (vitals, self.core.durable_index(), leads_alone, self.core.history());
         if self.last_published.update_progress(current) {
             self.waiters.note_progress(&vitals);
@@ -107,6 +110,7 @@ impl Driver for Node {
                 }
             });
         }
+
         if self.last_published.update_leadership(leadership) {
             // Gains and losses of the leadership alternate (O41).
             self.shared.subscribers.update(|now| (now.leads_in, now.leader) = leadership);
@@ -153,6 +157,7 @@ impl Driver for Node {
         if !persist.entries.is_empty() {
             self.measure_disks(self.now);
         }
+
         let (number, persist) = (persist.number, Stage::from(persist));
         self.backlog.add_write(number, self.now, persist.bytes + overhead);
         self.submit(WriteJob::Write { persist, awaited, urgency, ack })

@@ -40,12 +40,14 @@ impl Node {
             slow_until: self.disks.slow_until,
         };
         let Some(liveness) = self.shared.runtime.liveness(&standing) else { return false };
+
         self.sleep.told = Some((vitals.term, vitals.leader));
         self.early_election = None;
         core.handle_support(&liveness.supporters, &liveness.silent);
         if liveness.must_campaign {
             core.handle_campaign();
         }
+
         // Subscribers learn of a lost or a new connection only at a tick.
         let has_news = std::mem::replace(&mut self.sleep.silent, liveness.silent.len())
             != liveness.silent.len();
@@ -86,6 +88,7 @@ impl Node {
         if !(self.sleep.is_asleep || vitals.leader == 0 || is_news) {
             return Ok(());
         }
+
         if self.consult_runtime() {
             return Ok(());
         }

@@ -28,6 +28,7 @@ impl WriteLatency {
         let ended = self.pending.take_if(|(index, _)| *index <= durable);
         let took = ended.map(|(_, since)| now.saturating_duration_since(since));
         self.last = took.unwrap_or(self.last);
+
         self.newest.take_if(|(index, _)| *index != last_index);
         if durable < last_index {
             self.pending.get_or_insert(*self.newest.get_or_insert((last_index, now)));
@@ -79,6 +80,7 @@ impl Trailing {
         if own <= fastest * SLOWER_FACTOR + Self::MARGIN {
             return false;
         }
+
         let is_slow = writes + 1 >= Self::WRITES && now >= since + timeout * Self::TIMEOUTS;
         self.run = (!is_slow).then_some((since, writes + 1));
         is_slow

@@ -64,12 +64,14 @@ impl Node {
                 Default::default();
             return;
         };
+
         if let Some(took) = disks.fastest_voter.follow(now, matched, core.log_bounds().1) {
             disks.note_round_trip(now, took);
             if disks.trailing.is_suspect() {
                 disks.faster = core.successor();
             }
         }
+
         if let Some(took) = disks.own.follow(now, core.durable_index(), core.log_bounds().1) {
             let (fastest, timeout) = (disks.round_trip(now), self.shared.config.election_timeout());
             disks.is_slow |= disks.trailing.observe(now, took, fastest, timeout);
@@ -112,19 +114,23 @@ impl Node {
         if timeout.is_zero() {
             return; // time does not pass by itself
         }
+
         let waits = [self.backlog.oldest_write(), self.backlog.reading];
         let [write, read] = waits.map(|since| Some(now.saturating_duration_since(since?)));
         let stalled = has_stalled([write, read], timeout);
         if !std::mem::replace(&mut self.disks.is_stalled, stalled) && stalled {
             self.shared.report_stall(Stalled::Disk, timeout);
         }
+
         self.measure_disks(now);
         self.hand_over_if_disk_slow(now, timeout);
+
         let write = write.filter(|wait| stalled && !self.is_slow_everywhere(now, *wait, timeout));
         let gives_way = has_stalled([write, read], timeout);
         if gives_way != self.core.is_disk_stalled() {
             self.core.handle_disk_stall(gives_way);
         }
+
         let steps = self.shared.apply_steps.load(Ordering::Relaxed);
         let restores = self.backlog.is_restoring || self.shared.is_to_be_restored();
         if self.apply_watch.stalls(now, self.backlog.unapplied() > 0 || restores, steps, timeout) {
@@ -134,6 +140,7 @@ impl Node {
                 self.shared.report_stall(Stalled::Apply, timeout);
             }
         }
+
         self.core.handle_apply_stall(self.apply_watch.is_stalled());
     }
 }

@@ -41,6 +41,7 @@ impl Node {
         self.refuse_callers();
         let written = self.threads.writer.drain(timeout);
         self.disconnect();
+
         // `timeout` covers the whole shutdown. A state machine that hangs must leave time to close the log (O46).
         let Threads { apply_done, reader, writer, .. } = &mut self.threads;
         let has_apply_ended = |within: Duration| {
@@ -55,6 +56,7 @@ impl Node {
         let closed = writer.close(timeout);
         fail_point!("raftAfterLogClose", id);
         let applied = applied || has_apply_ended(timeout / 4 * 3);
+
         if !(written && applied && read && closed) {
             log::warn!(
                 id:% = Hex(id), written, applied, read, closed;
@@ -72,6 +74,7 @@ impl Node {
     pub(super) fn refuse_callers(&mut self) {
         fail_point!("raftBeforeStop", self.shared.id);
         self.shared.publish(|published| published.leads_alone = false);
+
         for data in self.shared.inbox.close() {
             match data {
                 Data::Propose { proposal, .. } => self.refuse(proposal.id(), ProposeError::Stopped),
@@ -82,10 +85,12 @@ impl Node {
         for (forward, ..) in std::mem::take(&mut self.callers.awaiting_level) {
             self.refuse(forward.id, ProposeError::Stopped);
         }
+
         self.shared.subscribers.update(|now| now.leads_in = None); // before the waits for other threads
         self.callers.backups.clear();
         self.shared.questions.close();
         self.shared.answers.close();
+
         self.core.refuse_waiting(&ProposeError::Stopped);
         while let Some(event) = self.core.poll_event() {
             if let Event::Refused { id, error } = event {
@@ -109,6 +114,7 @@ impl Node {
         let id = self.shared.id;
         self.callers.reads.refuse_all(&ReadError::Stopped);
         self.waiters.close();
+
         let me = self.shared.own_label();
         if let Some(error) = end.error().map(|error| Chain(error)) {
             log::error!(id:% = Hex(id), error:%; "member {me} has failed and ends: {error}");
@@ -116,6 +122,7 @@ impl Node {
             log::info!(id:% = Hex(id), end:?; "member {me} was {end}");
         }
         self.shared.observer.ended(&end);
+
         let status = status(&self.core, &self.shared, &self.out, self.backlog.unapplied());
         self.shared.publish(|published| {
             published.status = Some(Box::new(status));

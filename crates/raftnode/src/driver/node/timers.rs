@@ -19,6 +19,7 @@ impl Node {
         let (now, is_asleep) = (self.now, self.sleep.is_asleep);
         let stall =
             self.backlog.oldest_write().map(|at| at + self.shared.config.election_timeout());
+
         let mut wake = if is_asleep { self.shared.after(Duration::MAX) } else { now + IDLE };
         let mut wake_by = |due: Option<Instant>| {
             if let Some(due) = due {
@@ -41,6 +42,7 @@ impl Node {
     pub(super) fn on_time(&mut self, now: Instant) {
         self.on_tick(now);
         self.check_stalls(now);
+
         self.propose_at_level(now);
         self.expire_proposals(now);
         self.callers.expire(now);
@@ -51,12 +53,14 @@ impl Node {
             self.shared.counters.reads_failed.add(expired.len() as u64);
             self.core.cancel_reads(&|token| expired.binary_search(&token).is_ok());
         }
+
         if now >= self.next_questions && self.shared.questions.any() {
             self.send_due_questions(now);
         }
         for to in self.out.snapshots.due(now) {
             self.core.handle_snapshot_sent(to, false); // raft-rs hears of every transfer's end (O10)
         }
+
         self.shorten_first_election(now);
         self.publish_attributes(now); // with the id of the data directory (M1)
         self.compare_own_urls(now);
@@ -65,6 +69,7 @@ impl Node {
             self.begin_comparison(now);
         }
         self.propose_fingerprint(now);
+
         if let Some(until) = self.ending.hand_over_until {
             if now >= until || self.core.vitals().role != Role::Leader {
                 self.ending.end(NodeEnd::Stopped);
@@ -88,6 +93,7 @@ impl Node {
         if expired.is_empty() {
             return;
         }
+
         let certain = self.core.cancel(&expired);
         for id in expired {
             let error = match certain.binary_search(&id) {
@@ -146,6 +152,7 @@ impl Node {
         if self.holds_vote_promise() {
             return;
         }
+
         let cluster = self.core.cluster();
         let voters = cluster.voters().count();
         let transport = self.out.transport();

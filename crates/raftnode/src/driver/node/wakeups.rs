@@ -22,6 +22,7 @@ impl Node {
         if !self.can_defer_routine() {
             return inbox.wake_from(Urgency::Routine);
         }
+
         inbox.wake_from(if self.awaits_own_write() { Urgency::OwnWrite } else { Urgency::Prompt });
         if let Some(index) = self.core.late_ack_index() {
             inbox.defer_acks_of(index);
@@ -94,6 +95,7 @@ impl DelayedAck {
             if message.get_msg_type() != MessageType::MsgAppendResponse || message.reject {
                 return true;
             }
+
             let position = (message.term, message.index);
             let is_withheld = self.acknowledged.replace(position) == Some(position) && may_withhold;
             if is_withheld {
@@ -103,6 +105,7 @@ impl DelayedAck {
             }
             !is_withheld
         });
+
         let messages = &mut effects.after_persist.messages;
         let is_heartbeat = |it: &&Message| it.get_msg_type() == MessageType::MsgHeartbeatResponse;
         if let Some(term) = messages.iter().rfind(is_heartbeat).map(|it| it.term) {

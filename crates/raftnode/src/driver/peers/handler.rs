@@ -80,17 +80,21 @@ impl PeerHandler {
         };
         let (hello, extension) = handshake::check_hello(&peer.hello, known, may_have_grown)?;
         handshake::check_max_learners(&extension, &cluster)?;
+
         if cluster.member(peer.id).is_none() && !peer.urls.is_empty() {
             self.unlisted.lock().insert(peer.id, peer.urls.clone());
             self.add_unlisted();
         }
+
         let is_member = cluster.member(peer.id).is_some();
         handshake::check_levels(peer, is_member, &mut self.shared.gate.lock())?;
+
         // During its replay, this member knows few of its own peers.
         let is_unlisted = !is_member && self.shared.read(|it| !it.births.contains_key(&peer.id));
         if is_unlisted && extension.is_settled && extension.history == known.history.settled() {
             self.shared.note_unlisted_fellow();
         }
+
         self.shared
             .links
             .record_abilities(peer, Abilities::of(peer.hello.clone()).unwrap_or_default()); // it was decoded above
@@ -187,6 +191,7 @@ impl Handler for PeerHandler {
 
     fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
         self.shared.handshake_seen.fetch_or(!peer.hello.is_empty(), Ordering::Release);
+
         let checked = self.check_peer(peer);
         match &checked {
             Ok(extension) => {
@@ -194,6 +199,7 @@ impl Handler for PeerHandler {
             }
             Err(refusal) => self.shared.link_refused(peer.id, false, refusal),
         }
+
         let is_alone = self.shared.cluster().members().all(|member| member.id == self.shared.id);
         if is_alone || matches!(checked, Err(Refusal::Rejected { .. })) {
             let _ = self.shared.check_membership(is_alone.then_some(peer)); // the next handshake tries again
@@ -365,9 +371,11 @@ impl TransportPeers {
         if cluster.member(own).is_some() || cluster.is_removed(own) {
             replay.end.get_or_insert(vitals.commit.max(replay.peers_commit.unwrap_or(0)));
         }
+
         if replay.end.is_some_and(|end| vitals.applied >= end) {
             return self.add(own, transport, replay.deferred.values().cloned());
         }
+
         // A joiner's contacts may lack the member that leads, or that needs its vote.
         if vitals.applied >= vitals.commit {
             replay.senders.retain(|id| !self.peers.contains_key(id));
@@ -392,12 +400,14 @@ impl TransportPeers {
         if let Some(listed) = members.clone().find(|member| member.id == own) {
             self.own_urls = listed.peer_urls;
         }
+
         for member in members.filter(|member| member.id != own && !member.peer_urls.is_empty()) {
             let urls = self.url_overrides.urls_to_dial(&member);
             let is_replaced = urls.iter().all(|url| self.own_urls.contains(url));
             if is_replaced || self.peers.get(&member.id) == Some(&urls) {
                 continue;
             }
+
             match transport.add_peer(member.id, &urls) {
                 Ok(()) => {
                     self.peers.insert(member.id, urls);
@@ -433,6 +443,7 @@ impl TransportPeers {
             Some(replay) => replay.deferred.extend(members.map(|member| (member.id, member))),
             None => self.add(own, transport, members),
         }
+
         for id in removed {
             let deferred = self.replay.as_mut().and_then(|replay| replay.deferred.remove(id));
             if self.peers.remove(id).is_some() || deferred.is_some() {

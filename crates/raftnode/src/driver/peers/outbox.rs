@@ -55,6 +55,7 @@ impl Outbox {
             }
             envelopes.extend(sendable(&self.shared, wire::into_envelope(message)));
         }
+
         if !envelopes.is_empty() {
             self.transport.send(envelopes);
         }
@@ -89,6 +90,7 @@ impl Outbox {
         else {
             return;
         };
+
         if let ForwardReply::Accepted { index, .. } = reply {
             self.shared.counters.forwards_accepted.add(1);
             let has_entry = |it: &Message| {

@@ -67,6 +67,7 @@ impl ConditionWaiters {
                 None => {}
             }
         }
+
         for (condition, result) in decided {
             for waiter in self.waiting.remove(&condition).unwrap_or_default() {
                 self.len -= 1;

@@ -52,6 +52,7 @@ pub(crate) fn deliver<R>(results: impl IntoIterator<Item = NumberedResult<R>>) {
         receiver = Some(next);
         batch.push((numbered.number, result));
     }
+
     if let Some(receiver) = receiver {
         receiver.take(batch);
     }

@@ -32,6 +32,7 @@ impl Timing {
         let mut commits = self.commits.lock();
         let applied = commits.partition_point(|(index, _)| *index <= vitals.applied);
         commits.drain(..applied);
+
         let known = commits.back().map_or(vitals.applied, |(index, _)| *index);
         if vitals.commit > known && commits.len() < MAX_COMMITS {
             commits.push_back((vitals.commit, Instant::now()));
@@ -45,6 +46,7 @@ impl Timing {
         let covering = commits.partition_point(|(commit, _)| *commit < index);
         let committed = commits.get(covering).map_or(now, |(_, at)| *at);
         drop(commits);
+
         self.observer.proposal_timed(&ProposalTimes::new(
             index,
             committed - proposed,

@@ -181,6 +181,7 @@ impl<R> Waiters<R> {
             waiter.refuse(error);
             return false;
         }
+
         let pending = PendingProposal { incarnation: id.incarnation, bytes, proposed, waiter };
         self.insert(&mut table, id, deadline, pending);
         true
@@ -219,12 +220,14 @@ impl<R> Waiters<R> {
         if table.deadlines.len() > 2 * table.waiting.len() + STALE_DEADLINES {
             table.deadlines.retain(|sequence| table.waiting.contains_key(&sequence));
         }
+
         if table.deadlines.push((deadline, id.sequence)) {
             let deadline = self.since_epoch(deadline);
             if deadline < self.earliest.load(Ordering::Relaxed) {
                 self.earliest.store(deadline, Ordering::Relaxed);
             }
         }
+
         table.bytes += pending.bytes;
         table.waiting.insert(id.sequence, pending);
     }
@@ -247,12 +250,14 @@ impl<R> Waiters<R> {
             if chunk.is_empty() {
                 return deliver(numbered);
             }
+
             let mut table = self.table.lock();
             for (id, _, pending) in &mut chunk {
                 debug_assert!(self.is_own(*id));
                 *pending = table.take(*id);
             }
             drop(table); // a caller that is woken may propose at once
+
             for (_, applied, pending) in chunk.drain(..) {
                 if let Some(result) = pending.and_then(|pending| self.resolve(pending, applied)) {
                     numbered.push(result);
@@ -272,6 +277,7 @@ impl<R> Waiters<R> {
         if let Some((timing, proposed)) = self.timing.as_ref().zip(proposed) {
             timing.report(applied.index, proposed);
         }
+
         match waiter {
             Waiter::Apply(resolver) => resolver.resolve(Ok(applied)),
             Waiter::Numbered(one) => return Some((one, Ok(applied))),
@@ -310,6 +316,7 @@ impl<R> Waiters<R> {
         };
         let count = (sequence..u64::MAX).take(most).take_while(is_awaited).count() as u64;
         let abandoned = if count == 0 { table.take(first) } else { None };
+
         drop(table);
         drop(abandoned);
         Lookahead { incarnation, sequences: sequence..sequence + count }
@@ -374,6 +381,7 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
         if earliest == u64::MAX || earliest > self.since_epoch(now) {
             return Vec::new();
         }
+
         let mut expired = Vec::new();
         let mut table = self.table.lock();
         for _ in 0..MAX_EXPIRED_AT_ONCE {
@@ -389,6 +397,7 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
                 expired.push(ProposalId { origin: self.origin, incarnation, sequence });
             }
         }
+
         let next = table.deadlines.first().map(|(deadline, _)| self.since_epoch(deadline));
         self.earliest.store(next.unwrap_or(u64::MAX), Ordering::Relaxed);
         expired
@@ -434,6 +443,7 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
             self.earliest.store(u64::MAX, Ordering::Relaxed);
             std::mem::take(&mut table.waiting)
         };
+
         let mut numbered = Vec::new();
         for waiting in waiting.into_values() {
             let error = ProposeError::OutcomeUnknown(Unknown::Stopped);

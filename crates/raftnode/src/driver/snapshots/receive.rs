@@ -48,6 +48,7 @@ pub(crate) fn receive(
         // This log is already committed up to the snapshot. raft answers such a message without reading the content.
         return offer(shared, from, &message).map(|_| ());
     }
+
     shared.incoming_snapshot.store(index, Ordering::Relaxed);
     // A snapshot that raft has not accepted must not keep this node from writing its own.
     store_and_offer(shared, from, &message, len, content)
@@ -70,6 +71,7 @@ fn store_and_offer(
         if unaccepted.is_some() && !shared.read(has_applied_all) {
             wait_applied(shared, index, Instant::now() + ACCEPT_TIMEOUT)?;
         }
+
         log::info!(
             id:% = Hex(shared.id), from:% = Hex(from), index, bytes = len;
             "receiving a snapshot of entry {index}, {len} bytes, from member {sender}"
@@ -79,6 +81,7 @@ fn store_and_offer(
             .map_err(|error| Refusal::rejected(Chain(&error).to_string()))?;
         *shared.received.lock() = Some((id, len));
     }
+
     let deadline = Instant::now() + ACCEPT_TIMEOUT;
     while !offer(shared, from, message)? {
         // Earlier entries are being applied (O17). After a refusal, the leader would send the whole snapshot again.
@@ -108,6 +111,7 @@ fn wait_applied(shared: &NodeState, index: u64, deadline: Instant) -> Result<(),
     if shared.is_hosted {
         return Err(Refusal::Busy); // a wait would hold up the snapshots of the host's other nodes
     }
+
     thread::sleep(OFFER_INTERVAL);
     while Instant::now() < deadline && !shared.inbox.is_closed() {
         if shared.wait(OFFER_INTERVAL, |it| has_applied_all(it).then_some(())).is_some() {
@@ -185,9 +189,11 @@ fn store(
     if copied != len {
         return Err(NotStored::Incomplete { copied, len });
     }
+
     fail_point!("raftBeforeReceiveSnap", message.to, Err(injected().into()));
     sink.commit()?;
     fail_point!("raftAfterReceiveSnap", message.to, Err(injected().into()));
+
     let mut source = shared.snapshots.open(id)?;
     let head = SnapshotHead::read_from(&mut source.content)?;
     if head.id() != id {

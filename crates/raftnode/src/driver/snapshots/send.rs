@@ -58,6 +58,7 @@ impl OutgoingSnapshots {
             self.failed.remove(&to);
             return true;
         }
+
         let failed = self.failed.entry(to).or_insert(SendFailures { times: 0, report_at: None });
         failed.report_at = (failed.times > 0).then(|| now + pause(failed.times));
         failed.times = failed.times.saturating_add(1);
@@ -102,10 +103,12 @@ impl OutgoingSnapshots {
         let (to, name) = (message.to, shared.member_label(message.to));
         let index = message.get_snapshot().get_metadata().index;
         let term = message.get_snapshot().get_metadata().term;
+
         let has_capacity = self.begin(index);
         if let Some(failed) = self.failed.get_mut(&to) {
             failed.report_at = None; // raft waits for the new one
         }
+
         let mut report = SendReport { shared: Arc::clone(shared), to, index, ok: false };
         if !shared.gate.lock().may_carry(message) {
             log::warn!(
@@ -121,6 +124,7 @@ impl OutgoingSnapshots {
             );
             return;
         }
+
         let content = LazyContent {
             shared: Arc::clone(shared),
             id: SnapshotId { index, term },
@@ -140,6 +144,7 @@ impl OutgoingSnapshots {
                 return;
             }
         };
+
         let bytes = envelope.len;
         log::info!(
             id:% = Hex(shared.id), to:% = Hex(to), index, bytes;

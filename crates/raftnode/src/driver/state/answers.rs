@@ -193,6 +193,7 @@ impl NodeState {
             );
             answer = Err(Unanswered::TooLarge);
         }
+
         let answer = AnswerFrame::new(id, answer);
         if to == self.id {
             self.question_answered(to, answer);

@@ -33,8 +33,10 @@ impl Histograms {
         };
         let help = "The time of each write to the log, with its sync.";
         let syncs = options("etcd_disk_wal_fsync_duration_seconds", help, 0.001, 14)?;
+
         let help = "The time until a connected peer answers a probe, which is sent every 5 s.";
         let round_trips = options("etcd_network_peer_round_trip_time_seconds", help, 0.0001, 16)?;
+
         Ok(Self {
             syncs: Histogram::with_opts(syncs)?,
             round_trips: HistogramVec::new(round_trips, &["To"])?,
@@ -72,6 +74,7 @@ impl NodeState {
             for removed in known.difference(&peers) {
                 let _ = seconds.remove_label_values(&[format!("{removed:x}")]); // it may have no series
             }
+
             known = peers;
             probe(&**transport, &known, seconds);
             self.pause_unless_ended(PROBE_INTERVAL);

@@ -16,6 +16,7 @@ impl NodeState {
             let gate = self.gate.lock();
             (gate.rises().applied(), gate.rises().in_log(), gate.own())
         };
+
         if !status.now.covers(status.reads) {
             status.held_back_by = self.held_back_by(status.reads);
         }
@@ -30,6 +31,7 @@ impl NodeState {
         let is_present = |id| id == self.id || connected.contains(&id);
         let absent =
             self.read(|it| absent_founders(&self.config, &cluster, &it.births, is_present));
+
         let gate = self.gate.lock();
         members
             .retain(|id| !(absent.contains(id) && absent_founder_reads(&gate, *id).covers(needed)));

@@ -167,6 +167,7 @@ impl NodeState {
             link.handshakes += 1;
             std::mem::replace(&mut link.max_frame, max_frame) != max_frame
         });
+
         let largest = self.config.largest_message();
         if has_changed == Some(true) && max_frame < largest {
             let peer = Hex(peer);

@@ -98,6 +98,7 @@ impl MembershipCheck {
         if let Some(dir) = dir.as_deref().filter(|dir| markers::is_duplicate(dir)) {
             return Err(StartError::Duplicate { marker: markers::duplicate(dir) });
         }
+
         Ok(Self {
             booted: RunningMember::booted(recovered),
             commit: recovered.hard_state.commit,
@@ -134,12 +135,14 @@ impl MembershipCheck {
                     return shared.inbox.control(Control::Unwelcome(reason));
                 }
             };
+
             let mut requests = self.requests.lock();
             if is_final && !requests.is_due {
                 requests.is_running = false;
                 return;
             }
             drop(requests);
+
             shared.pause_unless_ended(pause);
             pause = if is_final { pause } else { longest.min(2 * pause) };
         }
@@ -164,6 +167,7 @@ impl MembershipCheck {
                 .fetch_or(matches!(answer, Err(QueryError::Unsupported)), Ordering::Relaxed);
             answer
         });
+
         members
             .iter()
             .zip(answers)
@@ -179,11 +183,13 @@ impl MembershipCheck {
             listed.map_or_else(|| self.contacts.clone(), |_| cluster.members().cloned().collect());
         others.retain(|member| member.id != id && !is_configured(shared, &member.peer_urls));
         let mut answers = self.ask(shared, &others);
+
         if self.compares_backups.load(Ordering::Relaxed)
             && warn_of_other_backup(id, &cluster, answers.values())
         {
             self.compares_backups.store(false, Ordering::Relaxed);
         }
+
         let objecting = match self.own(shared).check(&answers) {
             // The addresses may be outdated. A member's present cluster dials it within the founding delay.
             Err(
@@ -198,6 +204,7 @@ impl MembershipCheck {
             }
             checked => checked?,
         };
+
         let earlier = std::mem::replace(objectors, objecting);
         for peer in objectors.difference(&earlier) {
             log::warn!(
@@ -208,18 +215,22 @@ impl MembershipCheck {
                 shared.member_label(*peer)
             );
         }
+
         answers.retain(|peer, known| !objectors.contains(peer) && !known.is_removed(id));
         let answers: Vec<_> = others.iter().map(|member| answers.remove(&member.id)).collect();
         check_url_overrides(shared, &answers)?;
+
         let place =
             check_welcome(Place::new(cluster.id(), id, exclusive_urls(shared, &answers)), &answers);
         // A peer may not have applied the update that this member's own log has (M8).
         if !listed.is_some_and(|own| same_urls(&own.peer_urls, &shared.configured_urls)) {
             place.clone()?;
         }
+
         if shared.vitals().leader != id {
             check_max_learners(cluster.max_learners(), &answers)?;
         }
+
         let is_answered =
             others.is_empty() || answers.iter().flatten().any(|known| is_whole(known, id, &others));
         Ok(is_answered && place.is_ok() && objectors.is_empty())
@@ -233,6 +244,7 @@ impl MembershipCheck {
         if !self.own(shared).is_sole_founder() {
             return Ok(());
         }
+
         let others: Vec<_> =
             theirs.members().filter(|it| it.id != shared.id).take(MAX_UNLISTED).cloned().collect();
         let answers = self.ask(shared, &others);

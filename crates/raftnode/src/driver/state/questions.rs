@@ -140,6 +140,7 @@ impl QuestionTable {
             waiting.sent = Some(LastAttempt { at: now, is_first, repeat_at: None });
             due.push((*sequence, waiting.data.clone()));
         }
+
         if has_timed_out {
             self.timeout.back_off();
             if let Some(link) = link {
@@ -160,6 +161,7 @@ impl QuestionTable {
         if is_large {
             self.last_large = Some(now);
         }
+
         let sent = waiting.and_then(|waiting| waiting.sent);
         let Some(sent) = sent.filter(|sent| sent.is_first) else { return };
         if self.waiting.range(..sequence).next().is_none() {
@@ -168,6 +170,7 @@ impl QuestionTable {
                 None => self.timeout.reset(),
             }
         }
+
         let mut sampled = self.timeout;
         sampled.sample(now.saturating_duration_since(sent.at));
         self.raise_timeout(sampled);
@@ -264,6 +267,7 @@ impl OutgoingQuestions {
             }
             table.take(sequence, now)
         };
+
         let answer = answer.map_err(|reason| match reason {
             Unanswered::Busy => AskError::Busy(Busy::Leader),
             Unanswered::TooLarge => AskError::TooLargeForLeader,
@@ -286,6 +290,7 @@ impl NodeState {
         if data.len() > max {
             return Pending::ready(Err(AskError::TooLarge { bytes: data.len(), max }));
         }
+
         let (resolver, pending) = pending();
         let now = self.now();
         self.questions.register(data, now, deadline, self.config.max_waiting_proposals, resolver);
@@ -302,6 +307,7 @@ impl NodeState {
         let reads = if leader == self.id { Some(true) } else { self.links.reads_questions(leader) };
         let link = self.runtime.question_link(leader);
         let route = Route { leader, term, connections: self.connections(leader) };
+
         let (mut over, due) = {
             let mut table = self.questions.table.lock();
             let mut over = table.expire(now, leader);
@@ -318,9 +324,11 @@ impl NodeState {
             self.questions.any.store(!table.waiting.is_empty(), Ordering::Relaxed);
             (over, due)
         };
+
         for (PendingQuestion { resolver, .. }, error) in over.drain(..) {
             resolver.resolve(Err(error));
         }
+
         for (sequence, data) in due {
             let question = QuestionFrame::new(QuestionId::new(self.start_nonce, sequence), data);
             if leader == self.id {

@@ -24,12 +24,14 @@ impl SharedApply {
         let this = shared
             .shared_apply
             .get_or_init(|| Box::new(Self { turn, is_due, due: Condvar::new() }));
+
         loop {
             let mut is_due = this.is_due.lock();
             this.due.wait_while(&mut is_due, |is_due| !*is_due);
             let mut turn = this.turn.lock();
             *is_due = false;
             drop(is_due);
+
             if !turn.as_mut().is_some_and(|turn| turn()) {
                 return *turn = None;
             }

@@ -51,6 +51,7 @@ impl NodeState {
         if self.is_hosted {
             return Ok(restore());
         }
+
         let timeout = self.config.election_timeout();
         thread::scope(|scope| {
             let (done, restored) = channel::<()>();
@@ -61,6 +62,7 @@ impl NodeState {
                     restore()
                 },
             )?;
+
             if !timeout.is_zero()
                 && restored.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout)
             {
@@ -86,6 +88,7 @@ impl NodeState {
             (&self.counters.apply_stalls, "the state machine")
         };
         stalls.add(1);
+
         let (id, me) = (Hex(self.id), self.own_label());
         log::warn!(
             id:%, what:?, timeout:?;

@@ -69,6 +69,7 @@ impl<'a> Page<'a> {
         ] {
             self.gauges(&format!("etcd_server_{name}"), help, [], [([], value)]);
         }
+
         for (name, help, value) in [
             ("oarlock_log_bytes", "Bytes of the log on disk.", reading.log_bytes),
             (
@@ -89,6 +90,7 @@ impl<'a> Page<'a> {
         ] {
             self.gauges(name, help, [], [([], value)]);
         }
+
         self.build_info();
     }
 
@@ -109,6 +111,7 @@ impl<'a> Page<'a> {
         ] {
             self.counters(&format!("etcd_server_{name}_total"), help, [], [([], value)]);
         }
+
         for (name, help, value) in [
             ("proposals_forwarded", "Proposals sent on to the leader.", stats.forwards),
             ("entries_applied", "Entries applied.", stats.applied),
@@ -144,12 +147,14 @@ impl<'a> Page<'a> {
             ["To"],
             reading.stuck.iter().map(|(id, since)| (hex(*id), since.as_secs())),
         );
+
         self.gauges(
             "oarlock_levels_held_back",
             "1 for each member that keeps the levels from rising: upgrade or start it, or lift its limit.",
             ["By"],
             reading.levels.held_back_by.iter().map(|member| (hex(member.id), 1)),
         );
+
         let differing = reading.comparison.difference.iter().flat_map(|difference| {
             if difference.members.is_empty() { &[0][..] } else { &difference.members }
         });
@@ -159,6 +164,7 @@ impl<'a> Page<'a> {
             ["Member"],
             differing.map(|member| (hex(*member), 1)),
         );
+
         self.gauges(
             "oarlock_snapshot_fault",
             "1 while the last snapshot has found a fault in the state; the node's status says which.",
@@ -194,6 +200,7 @@ impl<'a> Page<'a> {
         by_peer("etcd_network_snapshot_receive_success", help, "From", |it| it.snapshots_received);
         let help = "Snapshots refused, or not completed.";
         by_peer("etcd_network_snapshot_receive_failures", help, "From", |it| it.snapshots_refused);
+
         self.gauges(
             "etcd_network_snapshot_send_inflights_total",
             "Snapshots that are being sent.",
