@@ -41,7 +41,7 @@ fn head() -> SnapshotHead {
     SnapshotHead { mark, cluster, window, births }
 }
 
-/// At levels 0 and 0 every member reads what the first release wrote, and the first release what every member writes.
+/// At levels 0 and 0 every member reads what preview 1 wrote, and preview 1 what every member writes.
 #[test]
 fn a_snapshot_head_without_levels_is_of_version_1() {
     let head = head();

@@ -184,6 +184,7 @@ impl SnapshotHead {
         if record.index == 0 || record.term == 0 {
             return Err(SnapshotHeadError::Inconsistent("it names no last entry".into()));
         }
+
         let conf_record = record.conf_state.unwrap_or_default();
         let mut cluster = Cluster::decode(&record.cluster)
             .map_err(|error| SnapshotHeadError::Malformed(error.to_string()))?;
@@ -194,6 +195,7 @@ impl SnapshotHead {
         let conf_state = convert::conf_state_from_record(conf_record);
         peer::check_conf_state(&conf_state)
             .map_err(|error| SnapshotHeadError::Inconsistent(error.into()))?;
+
         let window = Window::decode(&record.window)
             .map_err(|error: WindowError| SnapshotHeadError::Malformed(error.to_string()))?;
         let births = record.births.iter().map(|birth| (birth.member, birth.birth)).collect();
@@ -247,6 +249,7 @@ impl SnapshotHead {
             let error = SnapshotHeadError::TooLarge { len: head.len() as u64 };
             io::Error::new(io::ErrorKind::InvalidInput, error)
         })?;
+
         to.write_all(&magic)?;
         to.write_all(&len.to_le_bytes())?;
         to.write_all(&crc32fast::hash(&head).to_le_bytes())?;
@@ -276,6 +279,7 @@ impl SnapshotHead {
         if !has_content && magic != BARE_MAGIC[..] {
             return Err(SnapshotHeadError::Magic);
         }
+
         let (len, crc) = (fixed.get_u32_le(), fixed.get_u32_le());
         if len as usize > Self::MAX {
             return Err(SnapshotHeadError::TooLarge { len: u64::from(len) });

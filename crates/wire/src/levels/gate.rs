@@ -89,6 +89,7 @@ impl Gate {
         if !late {
             self.peers.insert(peer, PeerLevels { incarnation, reads });
         }
+
         let needed = self.rises.in_log().higher(self.proposed);
         if reads.covers(needed) { Ok(()) } else { Err(NotReadable { needed, reads }) }
     }
@@ -135,6 +136,7 @@ impl Gate {
         for &member in members.iter().filter(|member| **member != id) {
             all = all.lower(self.reads(member).filter(|_| connected(member))?);
         }
+
         let (now, to) = (self.rises.in_log(), self.rises.in_log().higher(all));
         if to == now || all.library == 0 {
             return None; // only library level 1 has the entry that raises levels

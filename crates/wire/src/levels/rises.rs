@@ -43,6 +43,7 @@ impl Rises {
         let before = self.ahead.len();
         self.ahead.retain(|(index, _)| *index < first.index); // L3: what is overwritten does not count
         let mut changed = self.ahead.len() < before;
+
         for entry in entries {
             if let Some(levels) = Self::of(entry) {
                 self.begin(entry.index, levels);

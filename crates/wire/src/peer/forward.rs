@@ -195,6 +195,7 @@ impl Forward {
                 return Err(WireError::Unknown { what: "kind of proposal", number });
             }
         };
+
         expect_payloads(&payloads, u64::from(head.len))?;
         let mut payloads = payloads.into_iter();
         let data = payloads.next().unwrap_or_default();

@@ -37,6 +37,7 @@ impl Framer {
         for (id, data) in &self.run {
             put_framed(&mut buffer, APPLICATION, *id, data);
         }
+
         let mut buffer = Bytes::from(buffer);
         self.run.drain(..).map(move |(id, data)| {
             let data = buffer.split_to(framed_len(id, &data));

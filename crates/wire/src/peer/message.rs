@@ -31,6 +31,7 @@ pub(super) fn head(message: &Message) -> Result<Vec<u8>, WireError> {
     if route(kind).is_none() {
         return Err(WireError::NotForTheWire(name(kind)));
     }
+
     let columns = columns_of(message.get_entries())?;
     let snapshot = message.has_snapshot().then(|| {
         let snapshot = message.get_snapshot();
@@ -45,10 +46,12 @@ pub(super) fn head(message: &Message) -> Result<Vec<u8>, WireError> {
         };
         snapshot.encode_to_vec()
     });
+
     let (head, mut len) = (Head { message, kind: number(kind), columns, snapshot }, 0);
     head.write(&mut len);
     let mut framed_len = len;
     framed_len.begin(RAFT, len);
+
     let mut frame = Vec::with_capacity(framed_len); // exactly, or `Bytes` would allocate again
     frame.begin(RAFT, len);
     head.write(&mut frame);
@@ -122,6 +125,7 @@ pub(crate) fn history_id(message: &Message) -> u64 {
 fn columns_of(entries: &[Entry]) -> Result<Option<Columns<'_>>, WireError> {
     let Some(first) = entries.first() else { return Ok(None) };
     limit("message in entries", entries.len(), MAX_ENTRIES)?;
+
     let mut columns = Columns { entries, terms: 0, lens: 0 };
     for (expected, entry) in (first.index..).zip(entries) {
         if entry.index != expected {
@@ -158,6 +162,7 @@ pub(super) fn join(
 ) -> Result<Box<Message>, WireError> {
     let (mut message, mut fields) = (Box::<Message>::default(), Fields::new(head));
     let (mut number, mut columns) = (0, &[][..]);
+
     while let Some(tag) = fields.next_tag()? {
         match tag {
             1 => number = fields.number()? as u32, // as protobuf reads a `uint32`
@@ -179,6 +184,7 @@ pub(super) fn join(
             _ => fields.skip()?,
         }
     }
+
     message.set_msg_type(kind(number)?);
     if !(columns.is_empty() && payloads.is_empty()) {
         message.set_entries(convert::list_to_raft(join_entries(columns, payloads)?));
@@ -209,6 +215,7 @@ fn join_entries(columns: &[u8], payloads: Vec<Bytes>) -> Result<Vec<Entry>, Wire
             _ => fields.skip()?,
         }
     }
+
     limit("message in entries", kinds.len(), MAX_ENTRIES)?;
     if first_index.checked_add(kinds.len() as u64).is_none() {
         return Err(WireError::Unknown { what: "index", number: first_index });
@@ -216,6 +223,7 @@ fn join_entries(columns: &[u8], payloads: Vec<Bytes>) -> Result<Vec<Entry>, Wire
     if terms.len().min(lens.len()) < kinds.len() {
         return Err(WireError::Unknown { what: "number of columns", number: terms.len() as u64 });
     }
+
     let mut payloads = payloads.into_iter();
     let mut entries = Vec::with_capacity(kinds.len());
     for (&kind, index) in kinds.iter().zip(first_index..) {
@@ -229,6 +237,7 @@ fn join_entries(columns: &[u8], payloads: Vec<Bytes>) -> Result<Vec<Entry>, Wire
         }
         entries.push(convert::entry(index, term, kind, data));
     }
+
     if !(terms.is_empty() && lens.is_empty()) {
         return Err(WireError::Unknown { what: "number of columns", number: terms.len() as u64 });
     }

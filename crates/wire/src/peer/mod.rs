@@ -143,6 +143,7 @@ pub const fn route(kind: MessageType) -> Option<Route> {
     const fn lane(lane: Lane, label: &'static str, shed: Shed) -> Option<Route> {
         Some(Route { way: Way::Lane(lane), label, shed })
     }
+
     match kind {
         MessageType::MsgAppend => lane(Lane::Append, "append", Shed::Normal),
         MessageType::MsgAppendResponse => lane(Lane::Message, "append_response", Shed::Normal),
@@ -213,6 +214,7 @@ pub fn into_envelope(message: Message) -> Result<Envelope, WireError> {
         return Err(WireError::WrongLane(message::name(message.get_msg_type())));
     };
     let head = limited(head)?;
+
     let mut payloads = Vec::with_capacity(message.entries.len());
     for entry in message.entries {
         if !entry.data.is_empty() {

@@ -195,6 +195,7 @@ pub fn validate(peer: u64, message: &Message, view: &View<'_>) -> Result<(), Ref
     check_address(peer, message, view)?;
     check_numbers(message, view)?;
     check_shape(message)?;
+
     if message.term != 0 && message.term < view.term {
         // raft-rs ignores it, or answers with its own term, without checking anything else.
         return Ok(());
@@ -225,11 +226,13 @@ fn check_numbers(message: &Message, view: &View<'_>) -> Result<(), Refused> {
     below("reject hint", message.reject_hint, MAX_NUMBER)?;
     below("snapshot request", message.request_snapshot, MAX_NUMBER)?;
     below("entries", message.get_entries().len() as u64, MAX_ENTRIES as u64 + 1)?;
+
     // Nothing in a message can have a later term than the message itself.
     if message.term != 0 {
         below("log term", message.log_term, message.term + 1)?;
         below("commit term", message.commit_term, message.term + 1)?;
     }
+
     below("context", message.context.len() as u64, MAX_CONTEXT as u64 + 1)?;
     // Only reads have no term. raft-rs treats other messages of term 0 as local, and obeys them.
     if (message.term == 0) != (message.get_msg_type() == MessageType::MsgReadIndex) {
@@ -245,6 +248,7 @@ fn check_shape(message: &Message) -> Result<(), Refused> {
     if message.has_snapshot() != (kind == MessageType::MsgSnapshot) {
         return Err(Refused::Malformed("a snapshot comes with MsgSnapshot, and only with it"));
     }
+
     match kind {
         MessageType::MsgAppend => check_entries(message),
         MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => match entries {
@@ -272,6 +276,7 @@ fn check_entries(message: &Message) -> Result<(), Refused> {
     if (message.log_term == 0) != (message.index == 0) {
         return Err(Refused::Malformed("only the beginning of the log is of term 0"));
     }
+
     let mut term = message.log_term;
     let mut index = message.index;
     for entry in message.get_entries() {
@@ -312,6 +317,7 @@ fn check_timing(message: &Message, view: &View<'_>) -> Result<(), Refused> {
     let from_leader = same_term && message.from == view.leader;
     let lead = view.role == StateRole::Leader;
     let not_leader = Err(Refused::NotLeader { leader: view.leader });
+
     match message.get_msg_type() {
         MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
             if same_term && view.leader != 0 && !from_leader {
@@ -364,6 +370,7 @@ pub fn check_conf_state(conf_state: &ConfState) -> Result<(), &'static str> {
         let set: BTreeSet<u64> = ids.iter().copied().collect();
         (set.len() == ids.len() && !set.contains(&0)).then_some(set)
     }
+
     let lists = [
         conf_state.get_voters(),
         conf_state.get_learners(),
@@ -373,6 +380,7 @@ pub fn check_conf_state(conf_state: &ConfState) -> Result<(), &'static str> {
     let [Some(voters), Some(learners), Some(outgoing), Some(next)] = lists.map(set) else {
         return Err("an id is 0 or named twice");
     };
+
     if voters.is_empty() {
         return Err("there are no voters");
     }

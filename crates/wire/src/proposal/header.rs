@@ -232,10 +232,12 @@ impl Payload {
         if ![APPLICATION, ATTRIBUTES, COMPARISON].contains(&kind) {
             return Err(HeaderError::UnknownKind(kind));
         }
+
         let id = take_header(&mut data)?;
         if kind == APPLICATION {
             return Ok(Self::Application { id, data });
         }
+
         if kind == COMPARISON {
             let Step { index, fingerprint } =
                 Step::decode(data).map_err(|error| HeaderError::Comparison(error.to_string()))?;
@@ -243,6 +245,7 @@ impl Payload {
             let step = if index == 0 { ComparisonStep::Begin } else { answer };
             return Ok(Self::Comparison { id, step });
         }
+
         let update = Attributes::decode(data)
             .map_err(|error| HeaderError::Attributes(error.to_string()))?
             .try_into()?;

@@ -86,6 +86,7 @@ impl LogSummary {
                 self.starts.push(TermStart { term, index, proposal: None });
             }
             previous_term = term;
+
             // Two leaders would write the same empty entry, and the same level upgrade.
             if let Some(start) = self.starts.last_mut()
                 && start.proposal.is_none()

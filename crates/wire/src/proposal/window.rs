@@ -260,6 +260,7 @@ impl TryFrom<OriginRecord> for Origin {
                 _ => Err(WindowError::Inconsistent("a closed origin remembers proposals")),
             };
         }
+
         let (words, rest) = bytes.as_chunks::<8>();
         if !rest.is_empty() || words.len() > WORDS || words.last() == Some(&[0; 8]) {
             return Err(WindowError::Inconsistent("an origin's bits are cut off or padded"));
@@ -268,6 +269,7 @@ impl TryFrom<OriginRecord> for Origin {
         for (into, word) in seen.iter_mut().zip(words) {
             *into = u64::from_le_bytes(*word);
         }
+
         let (word, bit) = place(highest);
         if seen[word] & bit == 0 {
             return Err(WindowError::Inconsistent("an origin's newest proposal was not seen"));
