@@ -165,6 +165,7 @@ impl SessionCommand {
         let Some(mut rest) = data.strip_prefix(PREFIX) else {
             return Some(Self::Plain(data.clone()));
         };
+
         match rest.try_get_u8().ok()? {
             PLAIN => Some(Self::Plain(data.slice_ref(rest))),
             OPEN => numbers(&mut rest).map(|[token]| Self::Open(token)),

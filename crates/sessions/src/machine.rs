@@ -215,6 +215,7 @@ impl<M: SessionMachine> StateMachine for Sessions<M> {
                 Outcome::Done
             }
         };
+
         self.has_batch |= self.table.save(self.inner.session_store())?;
         self.check_one_commit()?;
         Ok(outcome)
@@ -341,6 +342,7 @@ fn read_records(content: &mut dyn Read) -> Result<Vec<Record>, RestoreError> {
     if read_up_to(content, MAGIC.len() as u64)? != MAGIC {
         return Err(SessionsError::NotInSnapshot.into());
     }
+
     let mut records = Vec::new();
     for _ in 0..u64::from_le_bytes(read_array(content)?) {
         let (key, len) = (read_array(content)?, u64::from_le_bytes(read_array(content)?));

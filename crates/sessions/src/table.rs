@@ -146,6 +146,7 @@ impl SessionTable {
         if request.sequence <= finished {
             return Err(Refusal::Finished { finished });
         }
+
         match client.answers.get(request.sequence) {
             None if request.sequence - finished > max => Err(Refusal::TooManyAnswers { max }),
             answer => Ok(answer),
@@ -158,14 +159,17 @@ impl SessionTable {
         if cost(&answer) > self.limits.unwrap_or_default().bytes {
             return self.forget(index); // forgetting all other sessions would not make room
         }
+
         let last_use = self.note_use(index);
         let Some(client) = self.clients.get_mut(&index).map(Arc::make_mut) else { return };
         self.by_use.remove(&std::mem::replace(&mut client.last_use, last_use));
+
         client.finished = client.finished.max(request.finished);
         while let Some((sequence, finished)) = client.answers.pop_finished(client.finished) {
             self.changed.push((index, sequence));
             self.bytes -= cost(&finished);
         }
+
         self.bytes += cost(&answer);
         self.changed.push((index, request.sequence));
         client.answers.insert(request.sequence, answer);
