@@ -13,10 +13,11 @@ use std::time::Duration;
 use oarlock_raftnode::bootstrap::{Boot, boot_or_restart};
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::sessions::{Outcome, SessionError, SessionMachine, Sessions};
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::MemNetwork;
 use oarlock_raftnode::{
-    ApplyError, Committed, Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle, RestoreError,
-    SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Committed, Config, NodeBuilder, NodeHandle, RestoreError, SnapshotId, SnapshotView,
+    StateMachine,
 };
 
 #[derive(Clone, Default)]
@@ -105,7 +106,8 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let cluster = Cluster::from_initial("counters", &urls)?;
     let network = MemNetwork::new(1);
 
-    let (mut members, mut nodes) = (Vec::new(), Vec::new());
+    let mut members = Vec::new();
+    let mut nodes = Vec::new();
     for founder in cluster.members() {
         let first_boot = Boot::New { id: founder.id, cluster: cluster.clone() };
         let mut member = Member { first_boot, log: MemStore::new(), snapshots: Arc::default() };

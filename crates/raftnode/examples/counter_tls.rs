@@ -10,7 +10,7 @@ use std::{process, thread};
 
 use oarlock_raftnode::transport::TcpOptions;
 use oarlock_raftnode::transport::tls::{Authority, Request, Tls, TlsOptions};
-use oarlock_raftnode::{NodeHandle, NodeSetup, StartMode};
+use oarlock_raftnode::{NodeHandle, NodeSetup, ProposeError, StartMode};
 
 #[path = "counter.rs"]
 #[allow(dead_code, reason = "this example has members of its own")]
@@ -38,8 +38,14 @@ fn host() -> String {
     if cfg!(target_os = "linux") { format!("127.{}.{c}.{d}", b + 1) } else { "127.0.0.1".into() }
 }
 
+/// Adds `step` through this member, and returns the count.
+fn add(node: &NodeHandle<u64>, step: u64) -> Result<u64, ProposeError> {
+    Ok(node.propose(step.to_be_bytes().to_vec()).wait()?.output)
+}
+
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
-    let (dir, host) = (tempfile::tempdir()?, host());
+    let dir = tempfile::tempdir()?;
+    let host = host();
     let authority = Authority::new("the counters' CA")?;
     let peers = [7021, 7022, 7023].map(|port| format!("https://{host}:{port}"));
 
@@ -49,8 +55,9 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
         let options = TcpOptions::new().tls(certificates(name, &host, &authority, dir.path())?);
         let setup = NodeSetup::new(dir.path().join(name), url).transport(options);
         let peers = peers.clone();
-        starts
-            .push(thread::spawn(move || setup.start(&peers, StartMode::Plain, Counter::default())));
+        let start =
+            thread::spawn(move || setup.start(&peers, StartMode::Plain, Counter::default()));
+        starts.push(start);
     }
 
     let mut nodes = Vec::new();
@@ -58,9 +65,8 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
         nodes.push(start.join().map_err(|_| "a start has panicked")??);
     }
 
-    let add = |node: &NodeHandle<u64>, step: u64| node.propose(step.to_be_bytes().to_vec()).wait();
-    assert_eq!(add(&nodes[0], 40)?.output, 40);
-    assert_eq!(add(&nodes[1], 2)?.output, 42);
+    assert_eq!(add(&nodes[0], 40)?, 40);
+    assert_eq!(add(&nodes[1], 2)?, 42);
     println!("40 by one member and 2 by another are 42, and nobody else could read or count along");
     for node in &nodes {
         node.shutdown();

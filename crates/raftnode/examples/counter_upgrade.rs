@@ -11,11 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::error::StartError;
 use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::MemNetwork;
 use oarlock_raftnode::{
-    ApplyError, Committed, Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle, RestoreError,
-    SnapshotId, SnapshotView, StartError, StateMachine,
+    ApplyError, Committed, Config, NodeBuilder, NodeHandle, ProposeError, RestoreError, SnapshotId,
+    SnapshotView, StateMachine,
 };
 
 /// The command of machine level 1. Those of level 0 are eight bytes, the number to add.
@@ -45,7 +47,8 @@ impl StateMachine for Counter {
     fn apply(&mut self, entry: &Committed<'_>) -> Result<u64, ApplyError> {
         // Commands of both levels are valid at any level, because older ones can follow the upgrade in the log.
         if entry.data == RESET {
-            (self.count, self.resets) = (0, self.resets + 1);
+            self.count = 0;
+            self.resets += 1;
         } else {
             let step = <[u8; 8]>::try_from(&entry.data[..]).map_or(0, u64::from_be_bytes);
             self.count = self.count.wrapping_add(step);
@@ -102,7 +105,8 @@ impl Member {
         let transport = Arc::new(network.endpoint(recovered.identity()));
         let config = Config::new().heartbeat_interval(Duration::from_millis(10)).snapshot_count(20);
 
-        let (log, snapshots) = (Box::new(self.log.clone()), Arc::new(self.snapshots.clone()));
+        let log = Box::new(self.log.clone());
+        let snapshots = Arc::new(self.snapshots.clone());
         let counter = Counter { reads, ..Counter::default() };
         let node =
             NodeBuilder::new(config, recovered, log, snapshots).start(counter, |handler| {
@@ -115,6 +119,11 @@ impl Member {
 
     fn node(&self) -> &NodeHandle<u64> {
         self.node.as_ref().expect("it runs")
+    }
+
+    /// Adds `step` through this member, and returns the count.
+    fn add(&self, step: u64) -> Result<u64, ProposeError> {
+        Ok(self.node().propose(step.to_be_bytes().to_vec()).wait()?.output)
     }
 
     fn restart(&mut self, reads: u32, network: &MemNetwork) -> Result<(), Box<dyn Error>> {
@@ -134,24 +143,21 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
 
     let mut members = Vec::new();
     for id in cluster.members().map(|member| member.id) {
-        let (log, snapshots) = (MemStore::new(), MemSnapshots::new());
-        let mut member = Member { log, snapshots, node: None };
+        let mut member =
+            Member { log: MemStore::new(), snapshots: MemSnapshots::new(), node: None };
         member.start(0, &Boot::New { id, cluster: cluster.clone() }, &network)?;
         members.push(member);
     }
 
     let soon = Duration::from_secs(10);
-    let add = |member: &Member, step: u64| {
-        member.node().propose(step.to_be_bytes().to_vec()).wait().map(|applied| applied.output)
-    };
-    assert_eq!(add(&members[0], 40)?, 40);
+    assert_eq!(members[0].add(40)?, 40);
 
     members[0].restart(1, &network)?; // the second version
-    assert_eq!(add(&members[0], 1)?, 41); // which works with the first
+    assert_eq!(members[0].add(1)?, 41); // which works with the first
     members[0].restart(0, &network)?; // and can be taken back
     members[0].restart(1, &network)?;
     members[1].restart(1, &network)?;
-    assert_eq!(add(&members[1], 1)?, 42);
+    assert_eq!(members[1].add(1)?, 42);
     let held_back = members[0].node().wait_machine_level(1, soon).expect_err("one is missing");
     println!("two of three are upgraded: {held_back}");
 
@@ -160,12 +166,12 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     while members[0].node().wait_machine_level(1, soon).is_err() {} // until the last has connected
     assert_eq!(members[0].node().propose(RESET).wait()?.output, 0);
     for step in 1..=40 {
-        assert_eq!(add(&members[1], 1)?, step); // enough for snapshots of the new form
+        assert_eq!(members[1].add(1)?, step); // enough for snapshots of the new form
     }
     println!("all are upgraded: the cluster is at level {}", members[0].node().levels());
 
     members[2].restart(1, &network)?;
-    assert_eq!(add(&members[2], 2)?, 42);
+    assert_eq!(members[2].add(2)?, 42);
     let refused = members[2].restart(0, &network).expect_err("the log is at level 1");
     assert!(matches!(refused.downcast_ref(), Some(StartError::Level { .. })), "{refused}");
     println!("the first version does not start any more: {refused}");

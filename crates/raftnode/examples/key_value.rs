@@ -17,10 +17,11 @@ use oarlock_kv::{
 };
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::MemNetwork;
 use oarlock_raftnode::{
-    ApplyError, Committed, Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle, ReadError,
-    RestoreError, SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Bytes, Committed, Config, NodeBuilder, NodeHandle, ReadError, RestoreError,
+    SnapshotId, SnapshotView, StateMachine,
 };
 
 /// How often the members check for expired leases.
@@ -61,11 +62,14 @@ impl Machine {
     /// Calls `action` with the lessor of `term`, in which this member leads, and with the time. `None` if a later term
     /// has begun.
     fn in_term<R>(&self, term: u64, action: impl FnOnce(&mut Lessor, Duration) -> R) -> Option<R> {
-        let (mut lessor, now) = (self.lessor(), self.begun.elapsed());
+        let mut lessor = self.lessor();
+        let now = self.begun.elapsed();
         if lessor.as_ref().is_none_or(|lessor| lessor.term() < term) {
             *lessor = Some(Lessor::new(term, self.store.with(Store::leases), now));
         }
-        Some(action(lessor.as_mut().filter(|lessor| lessor.term() == term)?, now))
+
+        let lessor = lessor.as_mut().filter(|lessor| lessor.term() == term)?;
+        Some(action(lessor, now))
     }
 }
 
@@ -112,7 +116,8 @@ struct Member {
 
 impl Member {
     fn start(id: u64, cluster: &Cluster, network: &MemNetwork) -> Result<Self, Box<dyn Error>> {
-        let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
+        let mut log = MemStore::new();
+        let snapshots = MemSnapshots::new();
         let recovered = boot(&mut log, &snapshots, &Boot::New { id, cluster: cluster.clone() })?;
         let transport = Arc::new(network.endpoint(recovered.identity()));
         let config = Config::new().heartbeat_interval(Duration::from_millis(10));
@@ -134,7 +139,8 @@ impl Member {
 
     /// Sets a key, which is deleted when its lease ends; lease 0 is none.
     fn put(&self, key: &str, value: &str, lease: i64) -> Result<i64, Box<dyn Error>> {
-        let (key, value) = (key.to_owned().into(), value.to_owned().into());
+        let key = key.to_owned().into();
+        let value = value.to_owned().into();
         let put = PutRequest { key, value, lease, ..Default::default() };
         check_put(&put)?; // an invalid request never reaches the log
         self.change(Op::Put(put))
@@ -158,28 +164,29 @@ impl Member {
 
     /// Gives a lease its full length again. `None` if another member leads: ask that one (`NodeHandle::ask_leader`).
     fn renew(&self, lease: i64) -> Result<Option<Renewal>, ReadError> {
-        let renew = |lessor: &mut Lessor, now| lessor.renew(lease, now);
-        Ok(self.leads()?.and_then(|term| self.machine.in_term(term, renew)))
+        let Some(term) = self.leads()? else { return Ok(None) };
+        Ok(self.machine.in_term(term, |lessor, now| lessor.renew(lease, now)))
     }
 
     /// Ends the leases that were not renewed in time, if this member leads. Every member calls this periodically, on
     /// one thread.
     fn end_leases(&self) -> Result<(), ReadError> {
         let Some(term) = self.leads()? else { return Ok(()) };
-        let next = |lessor: &mut Lessor, now| {
-            let id = lessor.next_due(now)?;
-            Some((id, lessor.revocation(id)))
-        };
-        while let Some((id, entry)) = self.machine.in_term(term, next).flatten() {
+        while let Some((id, entry)) = self.machine.in_term(term, next_revocation).flatten() {
             let deadline = Instant::now() + Duration::from_secs(1 << 30); // longer than the term lasts
             let outcome = self.node.propose_in_term_by(term, entry, deadline).wait();
             if outcome.is_err_and(|error| error.is_definite()) {
-                let again = |lessor: &mut Lessor, now| lessor.put_off(id, now + TICK);
-                self.machine.in_term(term, again);
+                self.machine.in_term(term, |lessor, now| lessor.put_off(id, now + TICK));
             }
         }
         Ok(())
     }
+}
+
+/// A lease that has expired, and the command that revokes it.
+fn next_revocation(lessor: &mut Lessor, now: Duration) -> Option<(i64, Bytes)> {
+    let id = lessor.next_due(now)?;
+    Some((id, lessor.revocation(id)))
 }
 
 /// Writes through two members, and reads from the third; then a lease ends.
@@ -201,8 +208,10 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let session = Grant { id: 7, ttl: 1 }; // one second
     members[0].change(Op::Grant(session))?;
     members[0].put("worker", "here", session.id)?;
-    let renewed: Vec<_> =
-        members.iter().filter_map(|m| m.renew(session.id).transpose()).collect::<Result<_, _>>()?;
+    let renewed: Vec<_> = members
+        .iter()
+        .filter_map(|member| member.renew(session.id).transpose())
+        .collect::<Result<_, _>>()?;
     assert_eq!(renewed, [Renewal::Renewed(1)], "by the leader alone");
 
     let begun = Instant::now();

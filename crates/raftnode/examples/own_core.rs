@@ -14,15 +14,14 @@
 
 use std::error::Error;
 
+use oarlock_raftnode::Config;
 use oarlock_raftnode::bootstrap::{Boot, boot};
-use oarlock_raftnode::core::{ApplyStage, Core, Effects, Event, Held, prune_messages};
+use oarlock_raftnode::core::{ApplyStage, Core, Effects, Event, Held, LogView, prune_messages};
 use oarlock_raftnode::membership::{Cluster, ProposalId};
 use oarlock_raftnode::raft::eraftpb::{EntryType, Message};
+use oarlock_raftnode::storage::{LogBatch, LogStore, MemSnapshots, MemStore};
 use oarlock_raftnode::transport::Envelope;
-use oarlock_raftnode::wire::{self, Forward, ForwardKind, Inbound};
-use oarlock_raftnode::{
-    Config, LogBatch, LogStore, LogView, MemSnapshots, MemStore, Payload, Verdict, Window,
-};
+use oarlock_raftnode::wire::{self, Forward, ForwardKind, Inbound, Payload, Verdict, Window};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -103,8 +102,8 @@ impl<L: LogStore> Member<L> {
             return Err("a leader sent a snapshot, which this loop cannot restore".into());
         }
 
-        self.send(now.messages)?; // a leader replicates while it writes (O4)
-        self.held.hold(after_persist); // votes and acknowledgements wait for the write (O7)
+        self.send(now.messages)?; // a leader replicates while it writes
+        self.held.hold(after_persist); // votes and acknowledgements wait for the write
 
         let batch = LogBatch { hard_state: persist.hard_state, ..LogBatch::of(&persist.entries) };
         if !batch.is_empty() {
@@ -192,9 +191,11 @@ fn run_until<L: LogStore>(members: &mut [Member<L>], expected: &[&str]) -> Resul
 pub(crate) fn main() -> Result<()> {
     let urls = [("a", ["http://a:2380"]), ("b", ["http://b:2380"]), ("c", ["http://c:2380"])];
     let cluster = Cluster::from_initial("cores", &urls)?;
-    let found = |id| Member::start(MemStore::new(), &Boot::New { id, cluster: cluster.clone() });
-    let mut members: Vec<_> =
-        cluster.members().map(|member| found(member.id)).collect::<Result<_>>()?;
+    let mut members = Vec::new();
+    for founder in cluster.members() {
+        let first_boot = Boot::New { id: founder.id, cluster: cluster.clone() };
+        members.push(Member::start(MemStore::new(), &first_boot)?);
+    }
 
     let mut expected = Vec::new();
     for (proposer, line) in ["one", "two", "three"].into_iter().enumerate() {

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use oarlock_raftnode::apply::{ApplyQueue, Step};
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::MemNetwork;
-use oarlock_raftnode::{
-    ApplyQueue, Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle, SnapshotView, Step,
-};
+use oarlock_raftnode::{Config, NodeBuilder, NodeHandle, SnapshotView};
 
 /// Stands for a database: its lines, the index up to which they are committed, and the number of commits.
 #[derive(Clone, Default)]
@@ -50,7 +50,8 @@ fn apply_loop(mut queue: ApplyQueue<usize>, mut store: Store) -> Store {
                 }
                 Step::Snapshot { id, mut content } => match read(&mut *content) {
                     Ok(lines) => {
-                        (transaction.lines, transaction.applied) = (lines, id.index);
+                        transaction.lines = lines;
+                        transaction.applied = id.index;
                     }
                     Err(error) => {
                         apply.fail(error); // the node ends, and says why
@@ -84,7 +85,8 @@ fn start(
     how: &Boot,
     store: Store,
 ) -> Result<Running, Box<dyn Error>> {
-    let (mut log, snapshots) = (log.clone(), snapshots.clone());
+    let mut log = log.clone();
+    let snapshots = snapshots.clone();
     let recovered = boot(&mut log, &snapshots, how)?;
     let network = MemNetwork::new(1);
     let transport = Arc::new(network.endpoint(recovered.identity()));

@@ -14,11 +14,11 @@ use std::error::Error;
 use std::sync::Arc;
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
-use oarlock_raftnode::encoding::{decode_entry, decode_state, encode_entry, encode_state};
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::raft::eraftpb::Entry;
+use oarlock_raftnode::storage::encoding::{decode_entry, decode_state, encode_entry, encode_state};
+use oarlock_raftnode::storage::{LogBatch, LogError, LogReader, LogState, LogStore, SnapshotFiles};
 use oarlock_raftnode::testing::{LogFixture, log_store};
-use oarlock_raftnode::{LogBatch, LogError, LogReader, LogState, LogStore, SnapshotFiles};
 use parking_lot::RwLock;
 
 /// The records that survive a crash.
@@ -76,9 +76,8 @@ impl LogStore for MapStore {
     fn append(&mut self, batch: &LogBatch<'_>) -> Result<(), LogError> {
         let mut current = self.current.write();
         let state = current.state.after(batch)?;
-        current
-            .entries
-            .extend(batch.entries.iter().map(|entry| (entry.index, encode_entry(entry))));
+        let records = batch.entries.iter().map(|entry| (entry.index, encode_entry(entry)));
+        current.entries.extend(records);
         current.set_state(state);
         Ok(())
     }
@@ -122,7 +121,8 @@ impl LogReader for MapReader {
         current.state.check_index(low)?;
         current.state.check_index(high - 1)?;
 
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for index in low..high {
             let entry = current.entry(index)?;
             bytes += entry.data.len() as u64;
@@ -172,7 +172,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     // A member boots from this store like from any other.
     let dir = tempfile::tempdir()?;
-    let (mut store, snapshots) = (MapStore::open(Disk::default())?, SnapshotFiles::open(&dir)?);
+    let mut store = MapStore::open(Disk::default())?;
+    let snapshots = SnapshotFiles::open(&dir)?;
     let cluster = Cluster::from_initial("token", &[("a", ["http://127.0.0.1:2380"])])?;
     let id = cluster.member_by_name("a").ok_or("a is not listed")?.id;
 

@@ -11,9 +11,9 @@ use std::{io, process, thread};
 use oarlock_raftnode::membership::Member;
 use oarlock_raftnode::transport::PREFACE_PREFIX;
 use oarlock_raftnode::{
-    ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Committed, NodeSetup, RestoreError, SetupError, SnapshotId, SnapshotView,
+    StartMode, StateMachine,
 };
-use oarlock_raftnode::{NodeSetup, SetupError, StartMode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
@@ -90,12 +90,14 @@ fn on_thread<T: Send + 'static>(
 /// On Linux each run has a loopback address of its own, so that several runs do not compete for the ports.
 fn loopback(port: u16) -> SocketAddr {
     let [_, b, c, d] = process::id().to_be_bytes();
-    (if cfg!(target_os = "linux") { [127, b + 1, c, d] } else { [127, 0, 0, 1] }, port).into()
+    let ip = if cfg!(target_os = "linux") { [127, b + 1, c, d] } else { [127, 0, 0, 1] };
+    (ip, port).into()
 }
 
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
-    let (dir, patience) = (tempfile::tempdir()?, Duration::from_secs(30));
+    let dir = tempfile::tempdir()?;
+    let patience = Duration::from_secs(30);
     let inner = [7031, 7032].map(loopback);
     let public = [open_port(inner[0]).await?, open_port(inner[1]).await?];
     let urls = public.map(|address| format!("http://{address}"));
@@ -106,25 +108,29 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
 
     // Every state machine begins empty. The existing data becomes the cluster's first snapshot.
     let mut existing = Visits(41).snapshot().map_err(io::Error::other)?;
-    let (member, list) = (setup(0, "first"), urls.clone());
+    let member = setup(0, "first");
+    let list = urls.clone();
     let first = on_thread(move || member.restore(&list[..1], 0, &mut *existing, Visits::default()))
         .await??;
 
     first.add_voter(Member::joining([&urls[1]], 1)).await?;
-    let (member, list) = (setup(1, "second"), urls.clone());
+    let member = setup(1, "second");
+    let list = urls.clone();
     let second =
         on_thread(move || member.start(&list, StartMode::Plain, Visits::default())).await??;
     second.until_voter(second.id(), patience).await?;
     assert_eq!(second.propose("visit").await?.output, 42);
 
-    let (mut client, mut echo) = (TcpStream::connect(public[0]).await?, [0; 14]);
+    let mut client = TcpStream::connect(public[0]).await?;
+    let mut echo = [0; 14];
     client.write_all(b"hello, service").await?;
     client.read_exact(&mut echo).await?;
     assert_eq!(&echo, b"hello, service");
 
     // The first member loses its directory. Its list names no peer, but it hears the second one dial.
     first.request_shutdown(Duration::ZERO).await?;
-    let (member, list) = (setup(0, "empty").founding_delay(patience), urls.clone());
+    let member = setup(0, "empty").founding_delay(patience);
+    let list = urls.clone();
     let wiped =
         on_thread(move || member.start(&list[..1], StartMode::Plain, Visits::default())).await?;
     let refusal = wiped.err().ok_or("it has bootstrapped a second cluster")?;

@@ -88,9 +88,8 @@ impl<T, E: Abandoned> Pending<T, E> {
             match give_up {
                 None => self.slot.filled.wait(&mut state),
                 Some(give_up) => {
-                    if self.slot.filled.wait_until(&mut state, give_up).timed_out()
-                        && state.value.is_none()
-                    {
+                    let waited = self.slot.filled.wait_until(&mut state, give_up);
+                    if waited.timed_out() && state.value.is_none() {
                         return Err(E::overdue());
                     }
                 }
@@ -111,9 +110,8 @@ impl<T, E> Pending<T, E> {
             if let Some(value) = state.value.take() {
                 return Ok(value);
             }
-            if self.slot.filled.wait_until(&mut state, deadline).timed_out()
-                && state.value.is_none()
-            {
+            let waited = self.slot.filled.wait_until(&mut state, deadline);
+            if waited.timed_out() && state.value.is_none() {
                 drop(state);
                 return Err(self);
             }

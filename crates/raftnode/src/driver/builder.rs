@@ -371,7 +371,8 @@ impl NodeBuilder {
     ) -> Result<(NodeHandle<S::Output>, Hosted), StartError> {
         let (start, machine) = self.restore(machine, Some(runtime))?;
         let PreparedNode { mut parts, mut store, answerer, .. } = start;
-        let (shared, log) = (Arc::clone(&parts.shared), store.reader());
+        let shared = Arc::clone(&parts.shared);
+        let log = store.reader();
         let core = parts.core(&mut *store)?;
         let (writer, jobs) = HostedWriter::new(store, Arc::clone(&shared));
 
@@ -381,8 +382,8 @@ impl NodeBuilder {
 
         let (node, running, queue) = parts.assemble(core, log, (jobs, None, None), connect)?;
         let mut apply = ApplyLoop::new(queue, machine);
-        let hosted =
-            Hosted::new(shared, HostedLoop::new(node), writer, Box::new(move || apply.turn()));
+        let turn = Box::new(move || apply.turn());
+        let hosted = Hosted::new(shared, HostedLoop::new(node), writer, turn);
         Ok((NodeHandle::new(running), hosted))
     }
 
@@ -417,7 +418,8 @@ impl NodeBuilder {
     ) -> Result<PreparedNode, StartError> {
         let Self { config, keeps_own_data, profile, recovered, store, snapshots, .. } = self;
         config.validate()?;
-        let needs_levels = (keeps_own_data || profile.is_some()) && config.max_levels.is_none();
+        let uses_later_formats = keeps_own_data || profile.is_some();
+        let needs_levels = uses_later_formats && config.max_levels.is_none();
         let allowed =
             if needs_levels { config.clone().max_levels(Levels::ALL) } else { config.clone() };
         let reads = handshake::supported_levels(self.machine_level);
@@ -437,23 +439,29 @@ impl NodeBuilder {
         let Self { observer, attributes, data_dir, queries, answerer, .. } = self;
         let mut shared =
             NodeState::new(config, &recovered, snapshots, observer, gate, attributes, host);
-        (shared.keeps_own_data, shared.profile) = (keeps_own_data, Mutex::new(profile));
-        (shared.configured_urls, shared.url_overrides) = (self.configured_urls, self.url_overrides);
+        shared.keeps_own_data = keeps_own_data;
+        shared.profile = Mutex::new(profile);
+        shared.configured_urls = self.configured_urls;
+        shared.url_overrides = self.url_overrides;
         shared.ends_at_lost_entries = self.ends_at_lost_entries;
         if !shared.is_hosted {
             shared.membership_check = Some(Box::new(MembershipCheck::new(&recovered, data_dir)?));
-            let listed = recovered.identity().urls;
-            let urls =
-                if shared.configured_urls.is_empty() { &listed } else { &shared.configured_urls };
-            for url in urls.iter().filter(|url| is_unspecified(url)) {
-                log::warn!(
-                    "this member advertises {url}, which other machines cannot dial: listen on that address, and \
-                     advertise one by which they reach this machine"
-                );
-            }
+            warn_of_unspecified_urls(&shared.configured_urls, &recovered);
         }
+
         let parts = NodeParts { shared: Arc::new(shared), recovered, queries, applied };
         Ok(PreparedNode { parts, store, answerer })
+    }
+}
+
+fn warn_of_unspecified_urls(configured: &[String], recovered: &Recovered) {
+    let listed = recovered.identity().urls;
+    let urls = if configured.is_empty() { &listed } else { configured };
+    for url in urls.iter().filter(|url| is_unspecified(url)) {
+        log::warn!(
+            "this member advertises {url}, which other machines cannot dial: listen on that address, and \
+             advertise one by which they reach this machine"
+        );
     }
 }
 
@@ -493,7 +501,8 @@ impl PreparedNode {
         if restored.is_err() && machine.state.applied_index() > 0 {
             self.record_restore(id)?; // for durable data that nothing had shown before
         }
-        if restored.is_ok() && (!is_repeated || keeps_own_data) {
+        let is_settled = !is_repeated || keeps_own_data;
+        if restored.is_ok() && is_settled {
             end_restore(&mut *self.store, u64::MAX)?; // also the record of a newer snapshot that is lost
         }
         restored
@@ -510,14 +519,16 @@ impl PreparedNode {
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<Launched<R>, StartError> {
         let Self { mut parts, mut store, answerer } = self;
-        let (shared, log) = (Arc::clone(&parts.shared), store.reader());
+        let shared = Arc::clone(&parts.shared);
+        let log = store.reader();
         let core = parts.core(&mut *store)?;
 
         let mut writer = WriterHandle::Inline(Box::new(Writer::new(store, Arc::clone(&shared))));
-        let alone = parts.recovered.contacts.iter().all(|member| member.id == shared.id)
-            && (core.is_alone() || core.configuration().ids().is_empty());
-        let inline = alone && shared.config.write_mode == WriteMode::Auto;
-        let watcher = if inline {
+        let has_no_contacts = parts.recovered.contacts.iter().all(|member| member.id == shared.id);
+        let has_no_peers = core.is_alone() || core.configuration().ids().is_empty();
+        let writes_inline =
+            has_no_contacts && has_no_peers && shared.config.write_mode == WriteMode::Auto;
+        let watcher = if writes_inline {
             Some(shared.watch_inline_writes().map_err(StartError::Thread)?)
         } else {
             writer.make_way_for_peers().map_err(StartError::Thread)?;
@@ -534,7 +545,9 @@ impl PreparedNode {
         let thread = thread::Builder::new().name("oarlock-node".into()).spawn(move || node.run());
         let thread = thread.map_err(|error| {
             // The closure was dropped, and with it the node, the log and the queues.
-            shared.transport.get().inspect(|transport| transport.stop());
+            if let Some(transport) = shared.transport.get() {
+                transport.stop();
+            }
             shared.publish(|published| published.end = Some(NodeEnd::Stopped)); // so that `running` does not wait
             StartError::Thread(error)
         })?;
@@ -596,10 +609,8 @@ impl NodeParts {
         let Self { shared, recovered, queries, applied } = self;
         if shared.is_hosted {
             core.disable_read_overlap();
-        }
-
-        // A host recognizes older copies by its own record of starts, once for all its groups.
-        if !shared.is_hosted {
+        } else {
+            // A host recognizes older copies by its own record of starts, once for all its groups.
             core.compare_logs(&recovered);
             shared
                 .publish(|published| published.summary = core.log_summary().cloned().map(Box::new));

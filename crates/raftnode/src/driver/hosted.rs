@@ -46,8 +46,12 @@ impl Hosted {
         writer: HostedWriter,
         apply: ApplyTurn,
     ) -> Self {
-        let (writer, apply) = (Mutex::new(Some(writer)), Mutex::new(Some(apply)));
-        let parts = Arc::new(Parts { shared, event_loop: Mutex::new(event_loop), writer, apply });
+        let parts = Arc::new(Parts {
+            shared,
+            event_loop: Mutex::new(event_loop),
+            writer: Mutex::new(Some(writer)),
+            apply: Mutex::new(Some(apply)),
+        });
 
         let _ = parts.shared.hosted_loop.set(Arc::downgrade(&parts) as Weak<dyn EventLoop>); // set here only
         parts.shared.runtime.wake(Work::Pass);
@@ -151,12 +155,15 @@ impl Parts {
     /// Calls `work`, and drops the part if that returns `false`.
     fn run<T>(&self, part: &Mutex<Option<T>>, work: impl FnOnce(&mut T) -> bool) {
         let mut part = part.lock();
-        if part.as_mut().is_some_and(|part| !work(part)) {
-            // The destructors of the log and of the state machine are user code, and may panic too.
-            let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(part.take())));
-            drop(part);
-            self.shared.runtime.wake(Work::Pass); // a node that stops waits for this
+        let has_ended = part.as_mut().is_some_and(|part| !work(part));
+        if !has_ended {
+            return;
         }
+
+        // The destructors of the log and of the state machine are user code, and may panic too.
+        let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(part.take())));
+        drop(part);
+        self.shared.runtime.wake(Work::Pass); // a node that stops waits for this
     }
 
     fn is_released(&self) -> bool {

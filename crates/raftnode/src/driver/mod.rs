@@ -81,9 +81,8 @@ fn panicked(thread: &'static str, panic: &(dyn Any + Send)) -> Arc<NodeError> {
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> String {
-    panic
-        .downcast_ref::<String>()
-        .cloned()
-        .or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string))
-        .unwrap_or_else(|| "a panic without a message".to_string())
+    if let Some(message) = panic.downcast_ref::<String>() {
+        return message.clone();
+    }
+    panic.downcast_ref::<&str>().unwrap_or(&"a panic without a message").to_string()
 }

@@ -122,10 +122,12 @@ impl Node {
     ) -> Self {
         let now = shared.now();
         let interval = shared.config.heartbeat_interval;
+        let has_others = recovered.contacts.iter().any(|member| member.id != shared.id);
+        let elects_early = has_others && shared.config.initial_tick_advance && !interval.is_zero();
+
         let mut out = Outbox::new(Arc::clone(&shared), transport);
-        let others = recovered.contacts.iter().any(|member| member.id != shared.id);
-        let shorten = others && shared.config.initial_tick_advance && !interval.is_zero();
-        let (own, transport) = (shared.id, Arc::clone(out.transport()));
+        let own = shared.id;
+        let transport = Arc::clone(out.transport());
         if shared.is_hosted {
             out.peers.add(own, &*transport, recovered.contacts.iter().cloned()); // a host dials no member's URL
         } else {
@@ -148,7 +150,7 @@ impl Node {
             started: now,
             now,
             ticker: Ticker::new(interval, now),
-            early_election: shorten.then_some(now + EARLY_ELECTION),
+            early_election: elects_early.then_some(now + EARLY_ELECTION),
             sleep: sleep::Sleep::default(),
             flow: busy::Flow::default(),
             disks: stalls::DiskWatch::default(),
@@ -214,7 +216,8 @@ impl Node {
     }
 
     pub(super) fn refuse(&self, id: oarlock_membership::ProposalId, error: ProposeError) {
-        if self.waiters.refuse(id, error) {
+        let was_waiting = self.waiters.refuse(id, error);
+        if was_waiting {
             self.shared.counters.proposals_failed.add(1);
         }
     }
@@ -234,13 +237,16 @@ impl Node {
 
     fn backpressure(&mut self) -> Option<Busy> {
         let Self { core, backlog, settings, compaction, .. } = self;
-        let unapplied_log = || compaction.compactor.bytes_after(core.applied());
-        let leads = core.vitals().role == Role::Leader;
-        if backlog.is_apply_full(settings)
-            && (leads || backlog.is_far_behind(unapplied_log(), settings))
-        {
-            return Some(Busy::ApplyLag);
+        if backlog.is_apply_full(settings) {
+            if core.vitals().role == Role::Leader {
+                return Some(Busy::ApplyLag);
+            }
+            let unapplied_log = compaction.compactor.bytes_after(core.applied());
+            if backlog.is_far_behind(unapplied_log, settings) {
+                return Some(Busy::ApplyLag);
+            }
         }
+
         backlog.is_sync_behind(settings).then_some(Busy::Unsynced)
     }
 

@@ -47,7 +47,8 @@ impl QuestionAllowance {
 
     /// Chooses the lane for a frame of this length, and charges the allowance if that is the message lane.
     pub(crate) fn take_lane(&self, len: usize) -> Lane {
-        let (mut bucket, cost) = (self.0.lock(), len + FRAME_OVERHEAD);
+        let cost = len + FRAME_OVERHEAD;
+        let mut bucket = self.0.lock();
         if bucket.spent + cost + cost.min(RESERVE) > CAPACITY {
             return Lane::Append;
         }

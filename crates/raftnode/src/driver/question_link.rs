@@ -25,7 +25,8 @@ impl QuestionLink {
     /// Notes a new connection to or from the other host, after which waiting questions and lost forwards are repeated
     /// once.
     pub fn note_connection(&self) {
-        if !self.has_snapshot.swap(false, Relaxed) {
+        let is_for_snapshot = self.has_snapshot.swap(false, Relaxed);
+        if !is_for_snapshot {
             self.connections.fetch_add(1, Relaxed);
         }
     }

@@ -17,7 +17,8 @@ impl SharedBackoff {
 
     /// The shortest timeout for any group. It returns to the base when no request has timed out for a while.
     pub(crate) fn min_timeout(&self, now: Instant) -> Option<RetryTimeout> {
-        let (mut timeout, since) = (*self.0.lock())?;
+        let last_backoff = *self.0.lock();
+        let (mut timeout, since) = last_backoff?;
         timeout.note_idle(now.saturating_duration_since(since));
         Some(timeout)
     }

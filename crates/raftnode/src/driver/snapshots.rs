@@ -75,7 +75,8 @@ pub(super) fn check(store: &dyn SnapshotStore, recovered: &Recovered) -> Result<
 /// Removes older snapshots in a job, because removing a large file takes time, and the node thread must not wait for a
 /// disk (O12).
 pub(super) fn purge(shared: &Arc<NodeState>, keep_from: u64) {
-    let (id, snapshots) = (shared.id, Arc::clone(&shared.snapshots));
+    let id = shared.id;
+    let snapshots = Arc::clone(&shared.snapshots);
     let purge = move || {
         if let Err(error) = snapshots.purge(keep_from) {
             let error = Chain(&error);

@@ -201,7 +201,8 @@ impl NodeState {
         let runtime = host.unwrap_or_else(|| Arc::new(OwnThreads));
 
         let mut vitals = Vitals::default();
-        (vitals.term, vitals.commit) = (recovered.hard_state.term, recovered.hard_state.commit);
+        vitals.term = recovered.hard_state.term;
+        vitals.commit = recovered.hard_state.commit;
         vitals.applied = recovered.applied();
 
         let questions = OutgoingQuestions::new(config.election_timeout());
@@ -376,7 +377,8 @@ impl NodeState {
 
     /// Sleeps for this long, or until the node has ended.
     fn pause_unless_ended(&self, pause: Duration) {
-        self.ended.wait_while_for(&mut self.published.lock(), |it| it.end.is_none(), pause);
+        let mut published = self.published.lock();
+        self.ended.wait_while_for(&mut published, |published| published.end.is_none(), pause);
     }
 
     /// The name of a member for log lines: its name and id, if they are known.
@@ -447,11 +449,12 @@ impl NodeState {
 /// The base comes from the clock, so that the new numbers are higher and take effect. A hosted node uses its caller's
 /// `nonce` instead.
 fn sequence_base(incarnation: u64, nonce: Option<u64>) -> u64 {
-    let now = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-    // With a multiple of the span, the deduplication window in snapshots stays as short as with a base of 0.
-    if incarnation > 1 {
-        nonce.unwrap_or_else(now) % (1 << 44) * oarlock_wire::Window::SPAN
-    } else {
-        0
+    if incarnation <= 1 {
+        return 0;
     }
+
+    let seed = nonce
+        .unwrap_or_else(|| SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
+    // With a multiple of the span, the deduplication window in snapshots stays as short as with a base of 0.
+    seed % (1 << 44) * oarlock_wire::Window::SPAN
 }

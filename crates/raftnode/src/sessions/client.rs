@@ -52,7 +52,8 @@ impl<O, T> SessionPending<O, T> {
     /// # Errors
     /// [`SessionError`].
     pub fn wait(self) -> Result<T, SessionError> {
-        result(self.proposal.ok_or(SessionError::BelowLevel)?.wait()?, self.extract)
+        let proposal = self.proposal.ok_or(SessionError::BelowLevel)?;
+        result(proposal.wait()?, self.extract)
     }
 }
 
@@ -78,24 +79,20 @@ fn result<O, T>(applied: Applied<Outcome<O>>, extract: Extract<O, T>) -> Result<
 impl<O: Send + 'static> NodeHandle<Outcome<O>> {
     /// Opens a session. After an error, open another one: a session that is never used is forgotten in time.
     pub fn open_session(&self) -> SessionPending<O, Session> {
-        self.propose_command(
-            &SessionCommand::Open(oarlock_core::util::ids::random_id()),
-            |applied| match applied.output {
-                Outcome::Opened(client) => Some(Session::new(client)),
-                _ => None,
-            },
-        )
+        let command = SessionCommand::Open(oarlock_core::util::ids::random_id());
+        self.propose_command(&command, |applied| match applied.output {
+            Outcome::Opened(client) => Some(Session::new(client)),
+            _ => None,
+        })
     }
 
     /// Makes one attempt at a request. However many attempts are made, on whichever members, the request takes effect
     /// once, and each has the output of that time. Index and term are those of this attempt's entry.
     pub fn propose_once(&self, request: &Request) -> SessionPending<O, Applied<O>> {
-        self.propose_command(
-            &SessionCommand::Request(request.clone()),
-            |Applied { index, term, output }| {
-                Some(Applied { index, term, output: output.into_output()? })
-            },
-        )
+        let command = SessionCommand::Request(request.clone());
+        self.propose_command(&command, |Applied { index, term, output }| {
+            Some(Applied { index, term, output: output.into_output()? })
+        })
     }
 
     /// Forgets a session and its answers. A session that is unknown is no error.

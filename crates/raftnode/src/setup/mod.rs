@@ -312,6 +312,7 @@ impl NodeSetup {
         }
 
         let level = machine.max_level();
+        let levels = supported_levels(level).lower(self.max_levels());
         Ok(Intent {
             token: self.token.clone(),
             application: self.application.clone().map(|name| Application { name, level }),
@@ -320,12 +321,7 @@ impl NodeSetup {
             founding_delay: self.founding_delay,
             timeout: self.join_timeout,
             answer_timeout: answer_timeout(self.config.election_timeout()),
-            ..Intent::new(
-                goal,
-                &self.url,
-                &members,
-                supported_levels(level).lower(self.max_levels()),
-            )
+            ..Intent::new(goal, &self.url, &members, levels)
         })
     }
 
@@ -334,7 +330,8 @@ impl NodeSetup {
     }
 
     fn bind(&self, identity: Identity) -> Result<TcpTransport, TcpError> {
-        let (urls, options) = ([self.url.clone()], self.transport.clone());
+        let urls = [self.url.clone()];
+        let options = self.transport.clone();
         match &self.listen {
             Some(address) => TcpTransport::bind(identity.urls(&urls), address, options),
             None => TcpTransport::bind_urls(identity.urls(&urls), &urls, options),
@@ -376,15 +373,13 @@ impl NodeSetup {
         check(&log, recovered.reached_levels()).map_err(SetupError::Check)?;
         let transport = self.bind(recovered.identity())?;
 
-        let config = self
-            .config
-            .clone()
-            .max_levels(self.max_levels())
-            .wait_for_founders(self.config.wait_for_founders.unwrap_or(false));
+        let waits_for_founders = self.config.wait_for_founders.unwrap_or(false);
+        let config =
+            self.config.clone().max_levels(self.max_levels()).wait_for_founders(waits_for_founders);
 
         let has_tls = self.url.starts_with("https://");
-        let joins =
-            JoinHandler::new(JoinRules { has_tls, ..self.joins }, intent, &recovered, log.reader());
+        let rules = JoinRules { has_tls, ..self.joins };
+        let joins = JoinHandler::new(rules, intent, &recovered, log.reader());
 
         let snapshots = log.snapshots();
         let builder = NodeBuilder::new(config, recovered, Box::new(log), snapshots);
@@ -419,11 +414,8 @@ fn check_place<R: Send + 'static>(
 /// with the reason if it hears no leader.
 fn catch_up<R: Send + 'static>(node: &NodeHandle<R>) -> Result<(), String> {
     let deadline = after(CATCH_UP_TIMEOUT);
-    let is_done = |cluster: &Cluster| {
-        cluster.member(node.id()).is_some() && !cluster.awaits_promotion(node.id())
-    };
     let mut events = node.subscribe();
-    while !is_done(&node.cluster()) {
+    while !has_joined(&node.cluster(), node.id()) {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() || events.wait(left).is_err() {
             break;
@@ -438,16 +430,21 @@ fn catch_up<R: Send + 'static>(node: &NodeHandle<R>) -> Result<(), String> {
     }
 
     let refusal = node.status().links.into_iter().find_map(|link| link.refused);
-    Err(refusal.map_or_else(
-        || "check that the URL leads here, and that a majority runs".into(),
-        |it| it.reason,
-    ))
+    match refusal {
+        Some(refusal) => Err(refusal.reason),
+        None => Err("check that the URL leads here, and that a majority runs".into()),
+    }
+}
+
+fn has_joined(cluster: &Cluster, id: u64) -> bool {
+    cluster.member(id).is_some() && !cluster.awaits_promotion(id)
 }
 
 fn checked_urls(urls: &[impl AsRef<str>]) -> Result<Vec<String>, SetupError> {
-    let check = |url: &str| match check_peer_url(url) {
-        Ok(()) => Ok(url.to_owned()),
-        Err(fault) => Err(SetupError::Url { url: url.to_owned(), fault }),
-    };
-    urls.iter().map(|url| check(url.as_ref())).collect()
+    urls.iter().map(|url| checked_url(url.as_ref())).collect()
+}
+
+fn checked_url(url: &str) -> Result<String, SetupError> {
+    check_peer_url(url).map_err(|fault| SetupError::Url { url: url.to_owned(), fault })?;
+    Ok(url.to_owned())
 }

@@ -30,9 +30,8 @@ impl Program for LibraryProgram<'_, '_> {
     fn check(&mut self, _: bool) -> Result<Option<MemberList>, SetupError> {
         self.setup.config.validate().map_err(StartError::from)?;
         if self.applied > 0 {
-            return Err(
-                StartError::StateMachineAhead { applied: self.applied, last_index: 0 }.into()
-            );
+            let error = StartError::StateMachineAhead { applied: self.applied, last_index: 0 };
+            return Err(error.into());
         }
 
         // The log would keep a URL that cannot be served.

@@ -117,7 +117,7 @@ fn nobody_is_added_or_moved_to_where_they_cannot_be_dialled() {
     node.propose("it goes on").wait().expect("a majority of one");
 }
 
-/// Tests that were written against the first release give arbitrary URLs to members of an in-memory network.
+/// Tests that were written against preview 1 give arbitrary URLs to members of an in-memory network.
 #[test]
 fn members_that_nobody_dials_need_no_urls() {
     for urls in [vec!["mem:7".to_owned()], vec![]] {
@@ -129,7 +129,7 @@ fn members_that_nobody_dials_need_no_urls() {
     }
 }
 
-/// The first release proposed and applied such additions. Every later version must apply them too, or the members would
+/// Preview 1 proposed and applied such additions. Every later version must apply them too, or the members would
 /// disagree.
 #[test]
 fn a_log_that_holds_a_member_whom_nobody_can_dial_starts() {

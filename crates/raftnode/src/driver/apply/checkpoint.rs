@@ -21,8 +21,9 @@ impl<R: Send + 'static> ApplyQueue<R> {
     /// `state_bytes` is about the size of a snapshot; 0 if that is not known: then the last snapshot's size counts.
     #[must_use]
     pub fn snapshot_due(&self, state_bytes: u64) -> bool {
-        self.is_between_batches() && self.schedule.is_content_due(&self.applier, state_bytes)
-            || self.due_backup().is_some()
+        let is_content_due =
+            self.is_between_batches() && self.schedule.is_content_due(&self.applier, state_bytes);
+        is_content_due || self.due_backup().is_some()
     }
 
     /// Writes a view of the state to a snapshot on another thread, while this loop continues, and then compacts the
@@ -47,8 +48,8 @@ impl<R: Send + 'static> ApplyQueue<R> {
     /// Check it after every [`Apply`](crate::Apply) for which no snapshot is due.
     #[must_use]
     pub fn flush_due(&self) -> Option<u64> {
-        (self.is_between_batches() && self.schedule.is_flush_due(&self.applier))
-            .then_some(self.applier.index())
+        let is_due = self.is_between_batches() && self.schedule.is_flush_due(&self.applier);
+        is_due.then_some(self.applier.index())
     }
 
     /// The data is durable up to `index`. Writes a head without content, and then compacts the log. Ignored unless
@@ -61,11 +62,14 @@ impl<R: Send + 'static> ApplyQueue<R> {
 
     /// The first backup request that the applied state satisfies, with its position in the queue.
     fn due_backup(&self) -> Option<(usize, Arc<BackupRequest>)> {
-        let may_take_view = || self.is_between_batches() && self.applier.may_take_view();
-        let waiting = self.backups.iter().enumerate();
-        let mut waiting =
-            waiting.filter_map(|(position, request)| Some((position, request.upgrade()?)));
-        waiting.find(|(_, request)| request.index <= self.applier.index() && may_take_view())
+        for (position, request) in self.backups.iter().enumerate() {
+            let Some(request) = request.upgrade() else { continue };
+            let is_applied = request.index <= self.applier.index();
+            if is_applied && self.is_between_batches() && self.applier.may_take_view() {
+                return Some((position, request));
+            }
+        }
+        None
     }
 
     pub(super) fn publish_urgency(&self) {
@@ -77,17 +81,17 @@ impl<R: Send + 'static> ApplyQueue<R> {
     }
 
     fn write(&mut self, view: Option<Box<dyn SnapshotView>>) {
-        if self.is_between_batches() && self.schedule.may_begin(&self.applier) {
-            fail_point!(
-                "raftBeforeTakeSnap",
-                self.shared.id,
-                self.fail_at_applied(injected().into())
-            );
-            let head = self.schedule.begin(&self.applier, view.is_some());
-            fail_point!("raftAfterTakeSnap", self.shared.id);
-            self.publish_urgency();
-            let (is_urgent, is_routine) = (&self.is_snapshot_urgent, self.schedule.is_routine());
-            snapshots::write(&self.shared, &self.stop, is_urgent, is_routine, head, view);
+        if !self.is_between_batches() || !self.schedule.may_begin(&self.applier) {
+            return;
         }
+
+        fail_point!("raftBeforeTakeSnap", self.shared.id, self.fail_at_applied(injected().into()));
+        let head = self.schedule.begin(&self.applier, view.is_some());
+        fail_point!("raftAfterTakeSnap", self.shared.id);
+        self.publish_urgency();
+
+        let is_urgent = &self.is_snapshot_urgent;
+        let is_routine = self.schedule.is_routine();
+        snapshots::write(&self.shared, &self.stop, is_urgent, is_routine, head, view);
     }
 }

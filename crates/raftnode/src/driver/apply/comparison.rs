@@ -22,7 +22,8 @@ impl<R> ApplyQueue<R> {
     /// Handles a step of a comparison, which the member `by` proposed in the entry that was pulled last.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn compare(&mut self, by: u64, step: ComparisonStep) {
-        let (index, term) = (self.applier.index(), self.applier.term());
+        let index = self.applier.index();
+        let term = self.applier.term();
         if index <= self.compared {
             return;
         }
@@ -74,8 +75,9 @@ impl<R> Apply<'_, R> {
 }
 
 fn report(shared: &NodeState, difference: &Difference) {
-    let (id, Difference { index, members, unanswered, .. }) = (Hex(shared.id), difference);
-    let ids = HexList(members);
+    let Difference { index, members, unanswered, .. } = difference;
+    let id = Hex(shared.id);
+
     if !unanswered.is_empty() {
         let names = labels(shared, unanswered);
         log::error!(
@@ -93,7 +95,7 @@ fn report(shared: &NodeState, difference: &Difference) {
     } else {
         let names = labels(shared, members);
         log::error!(
-            id:%, index, members:? = ids;
+            id:%, index, members:? = HexList(members);
             "after entry {index}, the state of {names} is not that of the majority: either the memory or the disk of \
              that machine is damaged, or the state machine is not deterministic, or has changed between versions. Back \
              up each member and find the cause; then remove the member, move its data directory aside, and add it as \

@@ -21,27 +21,30 @@ pub(crate) fn answer(shared: &Arc<NodeState>, index: u64, fingerprint: Fingerpri
     }
 
     let worker = Arc::clone(shared);
-    let spawned = shared.spawn(JobKind::Fingerprint, move || {
-        let found = std::panic::catch_unwind(std::panic::AssertUnwindSafe(fingerprint));
-        worker.takes_fingerprint.store(false, Ordering::Release);
-        match found {
-            Ok(Some(value)) => worker.inbox.control(Control::Fingerprint { index, value }),
-            Ok(None) => {
-                log::info!(
-                    id:% = Hex(worker.id), index;
-                    "the state at entry {index} is not compared: its fingerprint could not be completed"
-                );
-            }
-            Err(_) => {
-                log::error!(
-                    id:% = Hex(worker.id), index;
-                    "the state at entry {index} is not compared: the state machine panicked"
-                );
-            }
-        }
-    });
+    let spawned = shared.spawn(JobKind::Fingerprint, move || compute(&worker, index, fingerprint));
     if let Err(error) = spawned {
         shared.takes_fingerprint.store(false, Ordering::Release);
         log::warn!(id:% = Hex(shared.id), index, error:%; "the state at entry {index} is not compared: {error}");
+    }
+}
+
+fn compute(shared: &NodeState, index: u64, fingerprint: Fingerprint) {
+    let found = std::panic::catch_unwind(std::panic::AssertUnwindSafe(fingerprint));
+    shared.takes_fingerprint.store(false, Ordering::Release);
+
+    match found {
+        Ok(Some(value)) => shared.inbox.control(Control::Fingerprint { index, value }),
+        Ok(None) => {
+            log::info!(
+                id:% = Hex(shared.id), index;
+                "the state at entry {index} is not compared: its fingerprint could not be completed"
+            );
+        }
+        Err(_) => {
+            log::error!(
+                id:% = Hex(shared.id), index;
+                "the state at entry {index} is not compared: the state machine panicked"
+            );
+        }
     }
 }

@@ -48,7 +48,7 @@ pub(crate) enum ApplyJob {
 /// [`Apply`], carry out its steps, answer the proposers, and finish it with [`Apply::done`]:
 ///
 /// ```
-/// # use oarlock_raftnode::{ApplyQueue, Step};
+/// # use oarlock_raftnode::apply::{ApplyQueue, Step};
 /// fn apply_loop(mut queue: ApplyQueue<usize>, state: &mut Vec<Vec<u8>>) {
 ///     while let Some(mut apply) = queue.recv() {
 ///         while let Some(step) = apply.step() {
@@ -167,7 +167,8 @@ impl<R: Send + 'static> ApplyQueue<R> {
         self.close();
         while !self.ended {
             let left = deadline.saturating_duration_since(Instant::now());
-            if self.fetch(Some(left)) || Instant::now() >= deadline {
+            let has_job = self.fetch(Some(left));
+            if has_job || Instant::now() >= deadline {
                 return Some(self.open());
             }
         }
@@ -177,7 +178,11 @@ impl<R: Send + 'static> ApplyQueue<R> {
     /// The next [`Apply`], if one waits.
     pub(super) fn try_recv(&mut self) -> Option<Apply<'_, R>> {
         self.close();
-        (!self.ended && self.fetch(Some(Duration::ZERO))).then(|| self.open())
+        if self.ended {
+            return None;
+        }
+        let has_job = self.fetch(Some(Duration::ZERO));
+        has_job.then(|| self.open())
     }
 
     /// The machine's level as of what was pulled last, in which [`snapshot`](Self::snapshot) is to write the state. See
@@ -210,19 +215,12 @@ impl<R: Send + 'static> ApplyQueue<R> {
         if !self.upcoming.is_empty() {
             return true; // the first steps after a start
         }
-        if std::mem::take(&mut self.gave_backup) {
+        if self.gave_backup {
+            self.gave_backup = false;
             return true;
         }
-        let job = match (self.next_job.take(), timeout) {
-            (Some(job), _) => Ok(job),
-            (None, None) => self.jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            (None, Some(Duration::ZERO)) => self.jobs.try_recv().map_err(|error| match error {
-                TryRecvError::Empty => RecvTimeoutError::Timeout,
-                TryRecvError::Disconnected => RecvTimeoutError::Disconnected,
-            }),
-            (None, Some(timeout)) => self.jobs.recv_timeout(timeout),
-        };
-        match job {
+
+        match self.receive_job(timeout) {
             Ok(ApplyJob::Entries(mut entries)) => {
                 let bytes = self.merge(&mut entries);
                 let count = entries.len() as u64;
@@ -250,6 +248,20 @@ impl<R: Send + 'static> ApplyQueue<R> {
         true
     }
 
+    fn receive_job(&mut self, timeout: Option<Duration>) -> Result<ApplyJob, RecvTimeoutError> {
+        if let Some(job) = self.next_job.take() {
+            return Ok(job);
+        }
+        match timeout {
+            None => self.jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            Some(Duration::ZERO) => self.jobs.try_recv().map_err(|error| match error {
+                TryRecvError::Empty => RecvTimeoutError::Timeout,
+                TryRecvError::Disconnected => RecvTimeoutError::Disconnected,
+            }),
+            Some(timeout) => self.jobs.recv_timeout(timeout),
+        }
+    }
+
     /// Lets an [`Apply`] have the entries of several jobs.
     pub(crate) const fn merge_jobs(&mut self) {
         self.merges = true;
@@ -257,13 +269,11 @@ impl<R: Send + 'static> ApplyQueue<R> {
 
     /// Appends the entries of the jobs that are already queued, if merging is on. Returns the total size in bytes.
     fn merge(&mut self, entries: &mut Vec<Entry>) -> u64 {
-        let size =
-            |entries: &[Entry]| entries.iter().map(oarlock_core::driver::entry_bytes).sum::<u64>();
-        let mut bytes = size(entries);
+        let mut bytes = total_bytes(entries);
         while self.merges && entries.len() < FULL_BATCH_ENTRIES && bytes < FULL_BATCH_BYTES {
             match self.jobs.try_recv() {
                 Ok(ApplyJob::Entries(more)) => {
-                    bytes += size(&more);
+                    bytes += total_bytes(&more);
                     entries.extend(more);
                 }
                 other => {
@@ -276,6 +286,10 @@ impl<R: Send + 'static> ApplyQueue<R> {
     }
 }
 
+fn total_bytes(entries: &[Entry]) -> u64 {
+    entries.iter().map(oarlock_core::driver::entry_bytes).sum()
+}
+
 impl<R> ApplyQueue<R> {
     /// The queue of a node that continues from `recovered`.
     pub(crate) fn new(
@@ -286,15 +300,15 @@ impl<R> ApplyQueue<R> {
         applier: Applier,
         recovered: &Recovered,
     ) -> Self {
+        let schedule =
+            SnapshotSchedule::new(shared.config.clone(), recovered, shared.keeps_own_data);
+        let machine_level = applier.members().cluster.levels().machine;
+
         Self {
             jobs,
             merges: false,
             next_job: None,
-            schedule: SnapshotSchedule::new(
-                shared.config.clone(),
-                recovered,
-                shared.keeps_own_data,
-            ),
+            schedule,
             shared,
             commands: 0,
             waiters,
@@ -306,7 +320,7 @@ impl<R> ApplyQueue<R> {
             ends_first_restore: false,
             backups: VecDeque::new(),
             gave_backup: false,
-            machine_level: applier.members().cluster.levels().machine,
+            machine_level,
             applier,
             fingerprints: Fingerprints::default(),
             compared: recovered.last_index,
@@ -330,9 +344,11 @@ impl<R> ApplyQueue<R> {
 
     /// Ends the node with this error.
     pub(crate) fn fail(&mut self, error: Arc<NodeError>) {
-        if !std::mem::replace(&mut self.ended, true) {
-            self.shared.inbox.control(Control::Failed(error));
+        if self.ended {
+            return;
         }
+        self.ended = true;
+        self.shared.inbox.control(Control::Failed(error));
     }
 }
 

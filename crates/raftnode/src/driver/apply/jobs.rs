@@ -27,12 +27,13 @@ impl ApplyJobs {
 
     /// Sends a job. A failure is ignored: the apply loop has then ended, and has reported why.
     pub(crate) fn send(&self, job: ApplyJob) {
-        let shared_loop = self.shared.shared_apply.get().map(|it| (it, is_short(&job)));
-        if self.sender.as_ref().is_some_and(|sender| sender.send(job).is_ok()) {
-            match shared_loop {
-                Some((apply, true)) if apply.run_if_idle() => {}
-                _ => self.wake(),
-            }
+        let inline_loop = self.shared.shared_apply.get().filter(|_| is_short(&job));
+        let Some(sender) = &self.sender else { return };
+        let Ok(()) = sender.send(job) else { return };
+
+        let has_applied = inline_loop.is_some_and(|apply| apply.run_if_idle());
+        if !has_applied {
+            self.wake();
         }
     }
 
@@ -53,5 +54,6 @@ impl Drop for ApplyJobs {
 
 /// Whether a job has only a few commands. Any other job may take long, or wait for the node's loop.
 fn is_short(job: &ApplyJob) -> bool {
-    matches!(job, ApplyJob::Entries(entries) if entries.len() <= MAX_INLINE && entries.iter().all(is_command))
+    let ApplyJob::Entries(entries) = job else { return false };
+    entries.len() <= MAX_INLINE && entries.iter().all(is_command)
 }

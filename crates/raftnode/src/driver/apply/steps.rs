@@ -68,7 +68,10 @@ impl<R: Send + 'static> ApplyQueue<R> {
 
     /// Pulls the next step that is no command. `None` at a command, and at the end of the batch or of the queue.
     pub(super) fn pull_other(&mut self) -> Option<Step> {
-        if self.ended { None } else { self.try_pull_other().unwrap_or_else(|end| self.end(end)) }
+        if self.ended {
+            return None;
+        }
+        self.try_pull_other().unwrap_or_else(|end| self.end(end))
     }
 
     #[cold]
@@ -113,10 +116,11 @@ impl<R: Send + 'static> ApplyQueue<R> {
     fn try_pull_other(&mut self) -> Result<Option<Step>, End> {
         loop {
             self.begin_step()?;
-            match self.upcoming.pop_front() {
-                Some(step) => return Ok(Some(step)),
-                None if self.is_at_command() => return Ok(None),
-                None => {}
+            if let Some(step) = self.upcoming.pop_front() {
+                return Ok(Some(step));
+            }
+            if self.is_at_command() {
+                return Ok(None);
             }
 
             match &mut self.work {
@@ -161,7 +165,8 @@ impl<R: Send + 'static> ApplyQueue<R> {
 
     fn restore(&mut self, restore: Restore) -> Result<(), NodeError> {
         let Restore { mark, head: announcement } = restore;
-        let (index, id) = (mark.index, mark.id());
+        let index = mark.index;
+        let id = mark.id();
 
         let (head, content) = self.applier.begin_restore(index, || {
             fail_point!(
@@ -207,45 +212,64 @@ impl<R: Send + 'static> ApplyQueue<R> {
 
         match work {
             Work::Entries { rest, bytes, count } if rest.len() == 0 => {
-                self.shared.counters.applied.add(count);
-                self.schedule.applied(bytes);
-                self.publish_urgency();
-                self.check_incarnation();
-                let index = self.applier.index();
-                let report = Control::Applied { index, bytes };
-                if self.commands == count {
-                    // In this order, so that a caller that has seen the index finds it in the status too.
-                    self.shared.inbox.reports([report], Urgency::Routine);
-                    self.shared.publish(|published| published.applied_by_loop = index);
-                } else {
-                    self.shared.inbox.control(report);
-                }
-                Ok(())
+                self.finish_entries(bytes, count);
             }
             Work::Restored { mark, head, announcement } if self.upcoming.is_empty() => {
-                fail_point!("raftAfterApplySnap", self.shared.id);
-                self.applier.restored(&mark, &head);
-                self.shared.publish_term_ends(&self.applier);
-                self.check_incarnation();
-                self.schedule.restored(mark.index, &announcement);
-                self.forget_comparison();
-                self.shared.counters.snapshots_installed.add(1);
-                // On a host, the node publishes the snapshot's members before the next entry is applied (H9).
-                self.shared.ask_node(Control::Restored { mark, head, announcement });
-                Ok(())
+                self.finish_restore(mark, head, announcement);
             }
-            Work::Nothing if self.upcoming.is_empty() => {
-                if std::mem::take(&mut self.ends_first_restore) {
-                    let index = self.applier.index();
-                    self.shared.inbox.control(Control::FirstRestoreEnded { index });
-                }
-                if self.shared.begins_with_restore.swap(false, Ordering::Release) {
-                    let index = self.applier.index(); // reads wait for it (O24)
-                    self.shared.inbox.control(Control::Applied { index, bytes: 0 });
-                }
-                Ok(())
-            }
-            _ => Err(NodeError::ApplyLoopGone),
+            Work::Nothing if self.upcoming.is_empty() => self.finish_first_restore(),
+            _ => return Err(NodeError::ApplyLoopGone),
+        }
+        Ok(())
+    }
+
+    fn finish_entries(&mut self, bytes: u64, count: u64) {
+        self.shared.counters.applied.add(count);
+        self.schedule.applied(bytes);
+        self.publish_urgency();
+        self.check_incarnation();
+
+        let index = self.applier.index();
+        let report = Control::Applied { index, bytes };
+        if self.commands == count {
+            // In this order, so that a caller that has seen the index finds it in the status too.
+            self.shared.inbox.reports([report], Urgency::Routine);
+            self.shared.publish(|published| published.applied_by_loop = index);
+        } else {
+            self.shared.inbox.control(report);
+        }
+    }
+
+    fn finish_restore(
+        &mut self,
+        mark: Box<SnapshotMark>,
+        head: Box<SnapshotHead>,
+        announcement: Bytes,
+    ) {
+        fail_point!("raftAfterApplySnap", self.shared.id);
+        self.applier.restored(&mark, &head);
+        self.shared.publish_term_ends(&self.applier);
+        self.check_incarnation();
+        self.schedule.restored(mark.index, &announcement);
+        self.forget_comparison();
+        self.shared.counters.snapshots_installed.add(1);
+
+        // On a host, the node publishes the snapshot's members before the next entry is applied (H9).
+        self.shared.ask_node(Control::Restored { mark, head, announcement });
+    }
+
+    /// Reports the end of the restore with which the node started, unless there was none or that is reported already.
+    fn finish_first_restore(&mut self) {
+        if self.ends_first_restore {
+            self.ends_first_restore = false;
+            let index = self.applier.index();
+            self.shared.inbox.control(Control::FirstRestoreEnded { index });
+        }
+
+        let has_restored = self.shared.begins_with_restore.swap(false, Ordering::Release);
+        if has_restored {
+            let index = self.applier.index(); // reads wait for it (O24)
+            self.shared.inbox.control(Control::Applied { index, bytes: 0 });
         }
     }
 }

@@ -46,11 +46,7 @@ impl<S: StateMachine> ApplyLoop<S> {
         if self.machine.state.never_blocks() && !self.queue.shared.keeps_own_data {
             self.held = Some(Vec::new());
             let shared = Arc::clone(&self.queue.shared);
-            let turn = move || {
-                while self.batch(ApplyQueue::try_recv) {}
-                !self.queue.ended
-            };
-            SharedApply::serve(&shared, Box::new(turn));
+            SharedApply::serve(&shared, Box::new(move || self.apply_waiting()));
         } else {
             while self.batch(ApplyQueue::recv) {}
             drop(self);
@@ -58,9 +54,16 @@ impl<S: StateMachine> ApplyLoop<S> {
         drop(finished);
     }
 
+    /// Applies all batches that wait. Returns `false` when the node has ended or the state machine has failed.
+    fn apply_waiting(&mut self) -> bool {
+        while self.batch(ApplyQueue::try_recv) {}
+        !self.queue.ended
+    }
+
     /// Applies some of the batches that wait. Returns `false` when the node has ended or the state machine has failed.
     pub(crate) fn turn(&mut self) -> bool {
-        if (0..TURN_BATCHES).all(|_| self.batch(ApplyQueue::try_recv)) {
+        let may_have_more = (0..TURN_BATCHES).all(|_| self.batch(ApplyQueue::try_recv));
+        if may_have_more {
             self.queue.shared.runtime.wake(Work::Apply);
         } else {
             self.machine.trim();
@@ -98,13 +101,15 @@ type Pull<R> = fn(&mut ApplyQueue<R>) -> Option<Apply<'_, R>>;
 
 fn checkpoint<S: StateMachine>(machine: &mut Machine<S>, queue: &mut ApplyQueue<S::Output>) {
     let has_content = queue.snapshot_due(machine.state.size());
-    if has_content || queue.flush_due().is_some() {
-        let index = queue.applied();
-        match machine.checkpoint(index, has_content) {
-            Ok(Some(view)) => queue.snapshot(view),
-            Ok(None) => queue.flushed(index),
-            Err(error) => queue.fail_at_applied(error),
-        }
+    if !has_content && queue.flush_due().is_none() {
+        return;
+    }
+
+    let index = queue.applied();
+    match machine.checkpoint(index, has_content) {
+        Ok(Some(view)) => queue.snapshot(view),
+        Ok(None) => queue.flushed(index),
+        Err(error) => queue.fail_at_applied(error),
     }
 }
 

@@ -34,7 +34,8 @@ impl NodeState {
             };
 
             if pauses == 0 {
-                let (me, error) = (self.own_label(), Chain(&error));
+                let me = self.own_label();
+                let error = Chain(&error);
                 log::warn!(
                     id:% = Hex(self.id), error:%;
                     "member {me} waits up to a minute for a file descriptor; raise their limit: {error}"

@@ -31,10 +31,8 @@ impl HostedWriter {
         let queue = Arc::default();
         let jobs = Arc::clone(&queue);
         let writer = Some(Writer::new(store, Arc::clone(&shared)));
-        (
-            Self { writer, shared, queue, written: None, is_drained: false },
-            WriterHandle::Hosted(jobs),
-        )
+        let hosted = Self { writer, shared, queue, written: None, is_drained: false };
+        (hosted, WriterHandle::Hosted(jobs))
     }
 
     /// Appends one turn's jobs, and returns their bytes.
@@ -45,26 +43,26 @@ impl HostedWriter {
         }
 
         let Self { writer, shared, queue, is_drained, .. } = self;
-        let (mut bytes, mut urgency) = (0, Urgency::Routine);
-        // Jobs are popped one by one, so that the node does not wait for the queue's lock during an append.
-        let mut pop = || {
-            let mut jobs = queue.lock();
-            let job = jobs.pop_front();
-            *is_drained = jobs.is_empty() && Arc::strong_count(queue) == 1;
-            (job, !jobs.is_empty())
-        };
-        let (mut next, mut has_more) = pop();
-        if next.is_some() {
-            let jobs = std::iter::from_fn(|| {
-                if next.is_none() && has_more && bytes < TURN_BYTES as u64 {
-                    (next, has_more) = pop();
-                }
-                let job = next.take()?;
-                (bytes, urgency) = (bytes + job.bytes(), urgency.max(job.urgency()));
-                Some(job)
-            });
-            self.written = guarded(writer, shared, |writer| writer.write(jobs)).zip(Some(urgency));
+        let (mut next, mut has_more) = pop_job(queue, is_drained);
+        if next.is_none() {
+            return 0;
         }
+
+        // Jobs are popped one by one, so that the node does not wait for the queue's lock during an append.
+        let mut bytes = 0;
+        let mut urgency = Urgency::Routine;
+        let jobs = std::iter::from_fn(|| {
+            if next.is_none() && has_more && bytes < TURN_BYTES as u64 {
+                (next, has_more) = pop_job(queue, is_drained);
+            }
+            let job = next.take()?;
+            bytes += job.bytes();
+            urgency = urgency.max(job.urgency());
+            Some(job)
+        });
+        let written = guarded(writer, shared, |writer| writer.write(jobs));
+        self.written = written.map(|written| (written, urgency));
+
         if bytes >= TURN_BYTES as u64 {
             shared.runtime.wake(Work::Write);
         }
@@ -78,8 +76,11 @@ impl HostedWriter {
     /// Syncs and reports. Returns `false` when the log has failed, or is closed.
     pub(crate) fn sync(&mut self) -> bool {
         if let Some((written, urgency)) = self.written.take() {
-            let (writer, shared) = (&mut self.writer, &self.shared);
-            guarded(writer, shared, |it| it.sync(written).map(|it| it.deliver(shared, urgency)));
+            guarded(&mut self.writer, &self.shared, |writer| {
+                let reports = writer.sync(written)?;
+                reports.deliver(&self.shared, urgency);
+                Ok(())
+            });
         }
 
         if let Some(writer) = self.writer.take_if(|_| self.is_drained) {
@@ -87,6 +88,17 @@ impl HostedWriter {
         }
         self.writer.is_some()
     }
+}
+
+/// Takes the next job, and returns whether more wait. Updates [`HostedWriter::is_drained`].
+fn pop_job(
+    queue: &Arc<Mutex<VecDeque<WriteJob>>>,
+    is_drained: &mut bool,
+) -> (Option<WriteJob>, bool) {
+    let mut jobs = queue.lock();
+    let job = jobs.pop_front();
+    *is_drained = jobs.is_empty() && Arc::strong_count(queue) == 1;
+    (job, !jobs.is_empty())
 }
 
 /// Calls `work`. An error or a panic drops the writer, and ends the node (O13).

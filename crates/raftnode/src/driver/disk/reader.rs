@@ -34,15 +34,15 @@ impl Reader {
 
     /// Submits a read, whose result is reported through the inbox. The core limits how many are in flight.
     pub(crate) fn submit(&mut self, fetch: Fetch) -> Result<(), LogError> {
-        let failed = |source| LogError::Io { op: "start the reader thread", source };
         self.shared.counters.log_reads.add(1);
         if self.shared.is_hosted {
-            return self.spawn([fetch], None).map_err(failed);
+            return self.spawn([fetch], None).map_err(start_error);
         }
 
         if self.thread.is_none() {
-            let ((fetches, queue), (finished, done)) = (channel(), channel());
-            self.spawn(queue, Some(finished)).map_err(failed)?;
+            let (fetches, queue) = channel();
+            let (finished, done) = channel();
+            self.spawn(queue, Some(finished)).map_err(start_error)?;
             self.thread = Some((fetches, done));
         }
         if let Some((fetches, _)) = &self.thread {
@@ -57,8 +57,10 @@ impl Reader {
         fetches: impl IntoIterator<Item = Fetch> + Send + 'static,
         finished: Option<Sender<()>>,
     ) -> std::io::Result<()> {
-        let (log, shared, stop) =
-            (Arc::clone(&self.log), Arc::clone(&self.shared), Arc::clone(&self.stop));
+        let log = Arc::clone(&self.log);
+        let shared = Arc::clone(&self.shared);
+        let stop = Arc::clone(&self.stop);
+
         self.shared.spawn(JobKind::Read, move || {
             let serve = std::panic::AssertUnwindSafe(|| {
                 for fetch in fetches {
@@ -81,9 +83,12 @@ impl Reader {
     /// Waits for the read in progress; returns whether it ended in time. A disk that hangs must not make stopping the
     /// node hang (O14).
     pub(crate) fn close(&mut self, timeout: Duration) -> bool {
-        self.thread.take().is_none_or(|(fetches, done)| {
-            drop(fetches);
-            done.recv_timeout(timeout) == Err(RecvTimeoutError::Disconnected)
-        })
+        let Some((fetches, done)) = self.thread.take() else { return true };
+        drop(fetches);
+        done.recv_timeout(timeout) == Err(RecvTimeoutError::Disconnected)
     }
+}
+
+fn start_error(source: std::io::Error) -> LogError {
+    LogError::Io { op: "start the reader thread", source }
 }

@@ -65,8 +65,12 @@ impl<R: Send + 'static> NodeHandle<R> {
             (published.status.as_deref().cloned().unwrap_or_default(), published.vitals)
         });
         let Vitals { term, role, leader, commit, applied, .. } = vitals;
-        (status.id, status.term, status.role) = (self.id(), term, role);
-        (status.leader, status.commit, status.applied) = (leader, commit, applied);
+        status.id = self.id();
+        status.term = term;
+        status.role = role;
+        status.leader = leader;
+        status.commit = commit;
+        status.applied = applied;
         status.disk_stalled |= self.shared().inline_write.is_stalled();
         status.stats = self.stats();
         status

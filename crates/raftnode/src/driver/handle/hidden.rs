@@ -36,7 +36,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// any other, and dropped if too many are waiting.
     #[doc(hidden)]
     pub fn step(&self, from: u64, message: Message) {
-        if self.shared().inbox.data(Data::Message { from, message }).is_err() {
+        let queued = self.shared().inbox.data(Data::Message { from, message });
+        if queued.is_err() {
             self.shared().counters.messages_shed.add(1);
         }
     }
@@ -72,6 +73,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     #[doc(hidden)]
     #[deprecated(note = "use `until_end().wait()`")]
     pub fn wait_end(&self) -> NodeEnd {
-        self.shared().wait(Duration::MAX, |it| it.end.clone()).unwrap_or(NodeEnd::Stopped)
+        self.shared()
+            .wait(Duration::MAX, |published| published.end.clone())
+            .unwrap_or(NodeEnd::Stopped)
     }
 }

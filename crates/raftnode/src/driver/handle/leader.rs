@@ -90,7 +90,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// overtake larger ones, and entries.
     ///
     /// ```
-    /// # use oarlock_raftnode::{AskError, NodeBuilder, NodeHandle};
+    /// # use oarlock_raftnode::{NodeBuilder, NodeHandle, error::AskError};
     /// // On every member, because each may lead:
     /// fn answer(builder: NodeBuilder) -> NodeBuilder {
     ///     builder.answer_questions(|question| {
@@ -135,12 +135,12 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     fn transfer(&self, to: Option<u64>) -> Pending<(), TransferError> {
         let (resolver, pending) = pending();
-        let deadline = self.shared().now()
-            + 2 * self.shared().config.election_timeout().max(Duration::from_millis(500));
+        let patience = 2 * self.shared().config.election_timeout().max(Duration::from_millis(500));
+        let deadline = self.shared().now() + patience;
         match self.shared().inbox.data(Data::Transfer { to, resolver, deadline }) {
             Ok(()) => pending.by(deadline),
-            Err(it) => {
-                Pending::ready(Err(it.into_error(TransferError::Busy, TransferError::Stopped)))
+            Err(reason) => {
+                Pending::ready(Err(reason.into_error(TransferError::Busy, TransferError::Stopped)))
             }
         }
     }

@@ -42,8 +42,10 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// }
     /// ```
     pub fn backup(&self, timeout: Duration) -> Pending<Backup, WaitError> {
-        let ((resolver, pending), deadline) = (pending(), self.shared().after(timeout));
-        let (index, resolver) = (self.vitals().commit, Mutex::new(Some(resolver)));
+        let (resolver, pending) = pending();
+        let deadline = self.shared().after(timeout);
+        let index = self.vitals().commit;
+        let resolver = Mutex::new(Some(resolver));
         let request = Arc::new(BackupRequest { index, deadline, resolver });
         self.ask_node(Data::Backup(request), pending.by(deadline))
     }
@@ -62,10 +64,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// way; `None` lifts the limit. Returns whether the transport can do that. The transports of `oarlock-transport`
     /// can.
     pub fn set_snapshot_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) -> bool {
-        self.shared()
-            .transport
-            .get()
-            .is_some_and(|transport| transport.set_snapshot_bandwidth(bytes_per_second))
+        let Some(transport) = self.shared().transport.get() else { return false };
+        transport.set_snapshot_bandwidth(bytes_per_second)
     }
 
     /// The configuration in force: the one that the node was started with, or that of the last
@@ -84,7 +84,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// | never | all others; in particular the timeouts, because leases depend on them |
     ///
     /// ```
-    /// # fn tune(node: &oarlock_raftnode::NodeHandle<()>) -> Result<(), oarlock_raftnode::ConfigError> {
+    /// # fn tune(node: &oarlock_raftnode::NodeHandle<()>) -> Result<(), oarlock_raftnode::error::ConfigError> {
     /// node.reconfigure(node.config().snapshot_count(100_000))?;
     /// # Ok(()) }
     /// ```

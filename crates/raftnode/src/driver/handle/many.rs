@@ -29,7 +29,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     ///
     /// ```
     /// # use std::{collections::BTreeMap, sync::{Arc, mpsc}};
-    /// # use oarlock_raftnode::{Applied, NodeHandle, ProposeError, Results};
+    /// # use oarlock_raftnode::{Applied, NodeHandle, ProposeError, requests::Results};
     /// type Batch = Vec<(u64, Result<Applied<u64>, ProposeError>)>;
     ///
     /// /// Sends results to the thread that writes to the connections.
@@ -74,7 +74,8 @@ impl<R: Send + 'static> NodeHandle<R> {
         let is_stalled = shared.inline_write.is_stalled(); // the node thread itself hangs in a write (O12)
 
         let mut refused = Vec::new();
-        let (mut requests, mut waiters) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut waiters = Vec::new();
         for (number, data) in proposals {
             let numbered = Numbered { number, results: Some(Arc::clone(results)) };
             if data.len() > max {
@@ -90,8 +91,8 @@ impl<R: Send + 'static> NodeHandle<R> {
         }
 
         // Registered first: an answer may come before `Inbox::requests` returns.
-        let max = shared.max_pending_bytes();
-        let not_registered = self.waiters().register_many(deadline, max, waiters);
+        let max_pending = shared.max_pending_bytes();
+        let not_registered = self.waiters().register_many(deadline, max_pending, waiters);
         if !not_registered.is_empty() {
             let ids: Vec<_> = not_registered.iter().map(|(id, ..)| *id).collect(); // in ascending order
             requests.retain(|request| match request {
@@ -113,12 +114,10 @@ impl<R: Send + 'static> NodeHandle<R> {
                 refused.push((numbered, Err(error)));
             }
         }
-        let not_taken = not_taken.into_iter().filter_map(|request| match request {
-            Data::Propose { proposal, .. } => self.waiters().take(proposal.id()),
-            _ => None,
-        });
-        for waiter in not_taken {
-            if let Waiter::Numbered(numbered) = waiter {
+        for request in not_taken {
+            if let Data::Propose { proposal, .. } = request
+                && let Some(Waiter::Numbered(numbered)) = self.waiters().take(proposal.id())
+            {
                 refused.push((numbered, Err(error.clone())));
             }
         }

@@ -81,9 +81,12 @@ impl Metrics {
     /// Reads only counters and published values, whose locks no thread holds across I/O or a callback.
     fn read(&self) -> Option<Reading> {
         let node = self.node.upgrade().filter(|_| self.handles.strong_count() > 0)?;
-        let (now, cluster) = (node.now(), node.cluster());
-        let (vitals, comparison, stuck) =
-            node.read(|it| (it.vitals, it.comparison.clone(), it.stuck.clone()));
+        let now = node.now();
+        let cluster = node.cluster();
+        let (vitals, comparison, stuck) = node.read(|published| {
+            (published.vitals, published.comparison.clone(), published.stuck.clone())
+        });
+
         Some(Reading {
             vitals,
             is_learner: cluster.member(node.id).is_some_and(|member| member.is_learner),
@@ -93,7 +96,7 @@ impl Metrics {
             stuck: stuck.into_iter().map(|(id, since)| (id, now - since)).collect(),
             levels: node.level_status(),
             comparison,
-            has_snapshot_fault: node.read(|it| it.snapshot_fault.is_some()),
+            has_snapshot_fault: node.read(|published| published.snapshot_fault.is_some()),
             transport: node.transport.get()?.stats(),
         })
     }

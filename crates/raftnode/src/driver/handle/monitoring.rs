@@ -1,7 +1,7 @@
 //! What a node reports about itself.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use oarlock_core::{Comparison, Stats, Status, Vitals, WaitError};
 
@@ -36,8 +36,10 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// [`PeerStatus::stuck_ms`](crate::PeerStatus::stuck_ms). Empty on other nodes.
     #[must_use]
     pub fn followers_stuck(&self) -> BTreeMap<u64, Duration> {
-        let since = |(id, at): (&u64, &Instant)| (*id, self.shared().now() - *at);
-        self.shared().read(|published| published.stuck.iter().map(since).collect())
+        let shared = self.shared();
+        shared.read(|published| {
+            published.stuck.iter().map(|(id, since)| (*id, shared.now() - *since)).collect()
+        })
     }
 
     /// Proposals of this node that wait for their result (etcd's `proposals_pending`).

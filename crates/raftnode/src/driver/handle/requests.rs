@@ -51,7 +51,8 @@ impl<R: Send + 'static> NodeHandle<R> {
         // Register first: the answer may come before `Inbox::data` returns.
         let max = self.shared().max_pending_bytes();
         let bytes = proposal.len() + PROPOSAL_BYTES;
-        if !self.node.waiters.register(id, deadline, (bytes, max), waiter) {
+        let is_registered = self.node.waiters.register(id, deadline, (bytes, max), waiter);
+        if !is_registered {
             return;
         }
 
@@ -72,7 +73,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     #[must_use]
     pub fn try_read_index(&self) -> Option<u64> {
         let shared = self.shared();
-        let (leads_alone, vitals) = shared.read(|it| (it.leads_alone, it.vitals));
+        let (leads_alone, vitals) =
+            shared.read(|published| (published.leads_alone, published.vitals));
         if !leads_alone || vitals.applied < vitals.commit || shared.inline_write.is_stalled() {
             return None;
         }
@@ -100,7 +102,9 @@ impl<R: Send + 'static> NodeHandle<R> {
         let read = Data::Read { resolver, deadline, kind };
         match self.shared().inbox.with_caller_runs(|inbox| inbox.data(read)) {
             Ok(()) => pending.by(deadline),
-            Err(it) => Pending::ready(Err(it.into_error(ReadError::Busy, ReadError::Stopped))),
+            Err(reason) => {
+                Pending::ready(Err(reason.into_error(ReadError::Busy, ReadError::Stopped)))
+            }
         }
     }
 }

@@ -24,8 +24,9 @@ impl<R: Send + 'static> NodeHandle<R> {
     pub fn request_shutdown(&self, patience: Duration) -> Pending<NodeEnd, WaitError> {
         let transfer_until = (!patience.is_zero()).then(|| self.shared().after(patience));
         self.shared().inbox.control(Control::Stop { transfer_until });
-        self.until_end()
-            .by(self.shared().after(self.shared().config.stop_timeout.saturating_add(patience)))
+
+        let timeout = self.shared().config.stop_timeout.saturating_add(patience);
+        self.until_end().by(self.shared().after(timeout))
     }
 
     /// Resolves when the node has ended, by itself or by [`shutdown`](Self::shutdown), and its log is closed. It
@@ -57,8 +58,14 @@ impl<R> Running<R> {
             );
             return NodeEnd::Stopped;
         };
-        // The other threads are about to end. This one may be among them, if a callback stops the node, and a state
-        // machine that hangs is left behind.
+
+        self.join_threads();
+        end
+    }
+
+    /// Joins the threads of a node that has ended, which are about to end too. This one may be among them, if a
+    /// callback stops the node, and a state machine that hangs is left behind.
+    fn join_threads(&self) {
         let me = std::thread::current().id();
         let soon = Instant::now() + Duration::from_millis(200);
         for thread in std::mem::take(&mut *self.threads.lock()) {
@@ -69,7 +76,6 @@ impl<R> Running<R> {
                 log::error!(id:% = Hex(self.shared.id); "a thread of the node panicked while it stopped");
             }
         }
-        end
     }
 }
 

@@ -38,11 +38,10 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     pub(super) fn until(&self, condition: Condition, timeout: Duration) -> Pending<u64, WaitError> {
-        let ((resolver, pending), deadline) = (pending(), self.shared().after(timeout));
-        self.ask_node(
-            Data::Wait { condition, waiter: ConditionWaiter { resolver, deadline } },
-            pending.by(deadline),
-        )
+        let (resolver, pending) = pending();
+        let deadline = self.shared().after(timeout);
+        let waiter = ConditionWaiter { resolver, deadline };
+        self.ask_node(Data::Wait { condition, waiter }, pending.by(deadline))
     }
 
     pub(super) fn ask_node<T>(
@@ -52,7 +51,9 @@ impl<R: Send + 'static> NodeHandle<R> {
     ) -> Pending<T, WaitError> {
         match self.shared().inbox.data(request) {
             Ok(()) => answer,
-            Err(it) => Pending::ready(Err(it.into_error(WaitError::Busy, WaitError::Stopped))),
+            Err(reason) => {
+                Pending::ready(Err(reason.into_error(WaitError::Busy, WaitError::Stopped)))
+            }
         }
     }
 }

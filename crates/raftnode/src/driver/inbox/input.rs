@@ -7,6 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use oarlock_core::bootstrap::Unwelcome;
 use oarlock_core::driver::apply::MembersEntry;
+use oarlock_core::driver::entry_bytes;
 use oarlock_core::{
     Fetch, MembersApplied, NodeError, ReadError, Status, StepError, TransferError, WaitError,
 };
@@ -145,8 +146,8 @@ impl Data {
     /// The acknowledged index, if this is a successful `MsgAppendResponse`.
     pub(crate) fn acknowledged(&self) -> Option<u64> {
         let Self::Message { message, .. } = self else { return None };
-        (message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject)
-            .then_some(message.index)
+        let is_response = message.get_msg_type() == MessageType::MsgAppendResponse;
+        (is_response && !message.reject).then_some(message.index)
     }
 
     /// Whether it is a request of a caller on this node, and not a message of a peer.
@@ -169,12 +170,8 @@ impl Data {
         const SMALL: usize = 256;
         match self {
             Self::Message { message, .. } => {
-                message
-                    .entries
-                    .iter()
-                    .map(|entry| oarlock_core::driver::entry_bytes(entry) as usize)
-                    .sum::<usize>()
-                    + SMALL
+                let sizes = message.entries.iter().map(|entry| entry_bytes(entry) as usize);
+                sizes.sum::<usize>() + SMALL
             }
             Self::Forward { forward, .. } => forward.data.len() + SMALL,
             Self::Propose { proposal, .. } => proposal.len() + SMALL,

@@ -91,7 +91,8 @@ impl Backlog {
     /// entries that it cannot apply yet, because the leader would keep resending them if they were dropped (B2).
     pub(super) fn is_far_behind(&mut self, log_bytes: u64, settings: &Config) -> bool {
         let most = settings.max_apply_backlog.saturating_mul(UNAPPLIED_LOG);
-        self.is_far_behind = log_bytes > if self.is_far_behind { most / 2 } else { most };
+        let limit = if self.is_far_behind { most / 2 } else { most };
+        self.is_far_behind = log_bytes > limit;
         self.is_far_behind
     }
 

@@ -49,7 +49,8 @@ impl Node {
     /// The most intervals between two ticks now. With a fixed limit, overloaded hosts would find a tick due in every
     /// pass, and the answers to its heartbeats would cause the next pass.
     fn allowed_intervals(&self) -> u32 {
-        let (config, usual) = (&self.shared.config, self.max_intervals());
+        let config = &self.shared.config;
+        let usual = self.max_intervals();
         let patience = self.disks.sustained_round_trip(self.now, PATIENCE_FACTOR) * PATIENCE_FACTOR;
         if patience <= config.heartbeat_interval * usual {
             return usual;
@@ -61,9 +62,11 @@ impl Node {
 
     /// Postpones the next tick if the log has made progress. Called at the end of each pass of a node that is awake.
     pub(super) fn postpone_ticks(&mut self) {
-        let (config, now, vitals) = (&self.shared.config, self.now, self.core.vitals());
+        let now = self.now;
+        let vitals = self.core.vitals();
         let position = (self.core.log_bounds().1, vitals.commit);
-        let has_progress = std::mem::replace(&mut self.flow.position, position) != position;
+        let has_progress = self.flow.position != position;
+        self.flow.position = position;
         if !has_progress && !self.ticker.is_postponed() {
             return;
         }
@@ -71,42 +74,51 @@ impl Node {
         let is_steady = self.sleep.is_watched()
             && self.max_intervals() > 1
             && !self.flow.awaits_tick
-            && config.promise().is_zero() // leases are renewed and counted by ticks
+            && self.shared.config.promise().is_zero() // leases are renewed and counted by ticks
             && self.needs_no_ticks()
             && self.core.is_steady();
         if !is_steady {
             self.flow.expected = None;
-            if self.ticker.resume(now) {
+            let was_postponed = self.ticker.resume(now);
+            if was_postponed {
                 self.out.heartbeats.reset();
             }
             return;
         }
 
-        let interval = config.heartbeat_interval;
         if has_progress {
-            let intervals = self.allowed_intervals();
-            if intervals > self.max_intervals() && self.backlog.is_writing() {
-                // Write a deferred commit index now. If it waited for so late a tick, it would count as a stalled
-                // write.
-                self.shared.runtime.wake(Work::Write);
-            }
-            let patience = match vitals.role {
-                Role::Leader => self.disks.round_trip(now) * PATIENCE_FACTOR,
-                // A follower with uncommitted entries expects the new commit index from its leader.
-                _ if position.0 > position.1 => interval * intervals,
-                _ => Duration::ZERO,
-            };
-            let until = now + patience.clamp(interval, interval * intervals);
-            self.flow.expected = Some(until);
-            self.ticker.postpone(until, intervals);
-            self.out.heartbeats.reset(); // the next one is not late (O11)
+            let has_uncommitted = position.0 > position.1;
+            self.expect_progress(vitals.role, has_uncommitted);
         }
 
         // A peer that comes back with a shorter log is compared with these positions (M1).
+        let interval = self.shared.config.heartbeat_interval;
         if vitals.role == Role::Leader && self.flow.published.is_none_or(|at| now >= at + interval)
         {
             self.flow.published = Some(now);
             self.publish_counters();
         }
+    }
+
+    /// Postpones the next tick until further progress is due.
+    fn expect_progress(&mut self, role: Role, has_uncommitted: bool) {
+        let interval = self.shared.config.heartbeat_interval;
+        let intervals = self.allowed_intervals();
+        if intervals > self.max_intervals() && self.backlog.is_writing() {
+            // Write a deferred commit index now. If it waited for so late a tick, it would count as a stalled write.
+            self.shared.runtime.wake(Work::Write);
+        }
+
+        let patience = match role {
+            Role::Leader => self.disks.round_trip(self.now) * PATIENCE_FACTOR,
+            // A follower with uncommitted entries expects the new commit index from its leader.
+            _ if has_uncommitted => interval * intervals,
+            _ => Duration::ZERO,
+        };
+        let until = self.now + patience.clamp(interval, interval * intervals);
+
+        self.flow.expected = Some(until);
+        self.ticker.postpone(until, intervals);
+        self.out.heartbeats.reset(); // the next one is not late (O11)
     }
 }

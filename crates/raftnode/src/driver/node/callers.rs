@@ -21,9 +21,13 @@ pub(super) struct Callers {
 impl Callers {
     /// At most `max` reads may wait, and as many transfers.
     pub(super) fn new(max: usize) -> Self {
-        let (conditions, backups, awaiting_level) = Default::default();
-        let (reads, transfers) = (Reads::new(max), Transfers::new(max));
-        Self { reads, transfers, conditions, backups, awaiting_level }
+        Self {
+            reads: Reads::new(max),
+            transfers: Transfers::new(max),
+            conditions: ConditionWaiters::default(),
+            backups: Vec::new(),
+            awaiting_level: Vec::new(),
+        }
     }
 
     /// Whether a caller waits for the applied index, or for another condition.
@@ -34,7 +38,8 @@ impl Callers {
     /// When to check the deadlines again.
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let backups = self.backups.iter().map(|request| request.deadline).min();
-        let (reads, transfers) = (self.reads.next_deadline(now), self.transfers.next_deadline());
+        let reads = self.reads.next_deadline(now);
+        let transfers = self.transfers.next_deadline();
         [reads, transfers, self.conditions.next_check(), backups].into_iter().flatten().min()
     }
 

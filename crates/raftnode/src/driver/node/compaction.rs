@@ -61,10 +61,13 @@ struct FullDiskCompaction {
 
 impl Node {
     pub(super) fn compact_if_due(&mut self) -> Result<(), NodeError> {
-        if !std::mem::take(&mut self.compaction.is_due) {
+        if !self.compaction.is_due {
             return Ok(());
         }
-        let (compactor, sent) = (&mut self.compaction.compactor, self.out.snapshots.oldest());
+        self.compaction.is_due = false;
+
+        let compactor = &mut self.compaction.compactor;
+        let sent = self.out.snapshots.oldest();
         compactor.drop_unneeded_content(&mut self.core, sent);
         compactor.compact(&mut self.core, sent)?;
         self.begin_compaction_tasks()
@@ -79,16 +82,20 @@ impl Node {
     /// Requests a new snapshot for a follower that cannot use any existing one.
     pub(super) fn want_snapshot_for(&mut self, follower: u64) {
         self.core.commit_state_applied(self.compaction.state_applied);
-        if self.shared.runtime.may_take_snapshot_for(follower)
-            && self.compaction.requests.request(follower, self.shared.now())
-        {
-            let to = self.shared.member_label(follower);
-            log::info!(
-                id:% = Hex(self.shared.id), to:%;
-                "member {to} needs a newer snapshot than there is; one is written"
-            );
-            self.tell_apply(ApplyJob::Snapshot(SnapshotNotice::Wanted));
+        if !self.shared.runtime.may_take_snapshot_for(follower) {
+            return;
         }
+        let is_new_need = self.compaction.requests.request(follower, self.shared.now());
+        if !is_new_need {
+            return;
+        }
+
+        let to = self.shared.member_label(follower);
+        log::info!(
+            id:% = Hex(self.shared.id), to:%;
+            "member {to} needs a newer snapshot than there is; one is written"
+        );
+        self.tell_apply(ApplyJob::Snapshot(SnapshotNotice::Wanted));
     }
 
     /// Begins the snapshot that a member that was just added will need, so that it is written while that member is
@@ -114,35 +121,47 @@ impl Node {
     /// One attempt is not enough: the entries that fill the last segment may not be applied yet, or the snapshot may
     /// fail.
     pub(super) fn compact_if_disk_full(&mut self) {
-        if let Some(is_full) = self.core.check_space().filter(|_| !self.shared.is_hosted) {
-            let (id, me) = (Hex(self.shared.id), self.shared.own_label());
-            if is_full {
-                log::warn!(
-                    id:%;
-                    "the disk of member {me} is nearly full, so it refuses commands: free some space; or file \
-                     descriptors have run out: raise their limit"
-                );
-            } else {
-                log::info!(id:%; "the disk of member {me} has room again");
-            }
-            self.compaction.full_disk = is_full.then(|| FullDiskCompaction {
-                at: self.shared.now(),
-                pause: Duration::ZERO,
-                index: 0,
-            });
+        let space_change = self.core.check_space();
+        if let Some(is_full) = space_change
+            && !self.shared.is_hosted
+        {
+            self.space_changed(is_full);
         }
         let Some(FullDiskCompaction { at, pause, index }) = self.compaction.full_disk else {
             return;
         };
+
         // A later entry may have made the state small enough for its snapshot.
         let frees_space = self.settings.frees_space.is_some() && self.applied() > index;
-        if at + if frees_space { pause.min(LATER_ENTRY_PAUSE) } else { pause } <= self.shared.now()
-        {
-            let pause = (2 * pause).clamp(FIRST_FULL_DISK_PAUSE, MAX_FULL_DISK_PAUSE);
-            self.compaction.full_disk =
-                Some(FullDiskCompaction { at: self.shared.now(), pause, index: self.applied() });
-            self.request_compaction(self.applied());
+        let wait = if frees_space { pause.min(LATER_ENTRY_PAUSE) } else { pause };
+        if self.shared.now() < at + wait {
+            return;
         }
+
+        let pause = (2 * pause).clamp(FIRST_FULL_DISK_PAUSE, MAX_FULL_DISK_PAUSE);
+        self.compaction.full_disk =
+            Some(FullDiskCompaction { at: self.shared.now(), pause, index: self.applied() });
+        self.request_compaction(self.applied());
+    }
+
+    fn space_changed(&mut self, is_full: bool) {
+        let id = Hex(self.shared.id);
+        let me = self.shared.own_label();
+        if is_full {
+            log::warn!(
+                id:%;
+                "the disk of member {me} is nearly full, so it refuses commands: free some space; or file \
+                 descriptors have run out: raise their limit"
+            );
+        } else {
+            log::info!(id:%; "the disk of member {me} has room again");
+        }
+
+        self.compaction.full_disk = is_full.then(|| FullDiskCompaction {
+            at: self.shared.now(),
+            pause: Duration::ZERO,
+            index: 0,
+        });
     }
 
     pub(super) fn begin_compaction_tasks(&mut self) -> Result<(), NodeError> {

@@ -52,13 +52,11 @@ impl Node {
         self.comparisons.next = self.shared.after(interval); // on followers too, which may lead by then
 
         let is_alone = self.core.cluster().members().count() < 2;
-        if self.core.vitals().role != Role::Leader
-            || is_alone
-            || self.core.rises().applied().library < COMPARISON_LEVEL
-        {
-            return;
+        let leads = self.core.vitals().role == Role::Leader;
+        let has_level = self.core.rises().applied().library >= COMPARISON_LEVEL;
+        if leads && !is_alone && has_level {
+            self.propose_step(ComparisonStep::Begin);
         }
-        self.propose_step(ComparisonStep::Begin);
     }
 
     pub(super) fn on_fingerprint(&mut self, index: u64, value: u64) {

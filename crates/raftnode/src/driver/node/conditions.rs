@@ -46,7 +46,6 @@ impl Node {
 
 /// The answer for callers that wait for `condition`; `None` if they go on waiting.
 fn outcome(condition: Condition, core: &mut Core, applied: u64) -> Option<Result<u64, WaitError>> {
-    let at_least = |value: u64, wanted: u64| (value >= wanted).then_some(Ok(value));
     let leader = core.vitals().leader;
     match condition {
         Condition::Leader => (leader != 0).then_some(Ok(leader)),
@@ -62,4 +61,8 @@ fn outcome(condition: Condition, core: &mut Core, applied: u64) -> Option<Result
         Condition::Compacted(index) => at_least(core.log_bounds().0 - 1, index),
         Condition::Applied(index) => at_least(applied, index),
     }
+}
+
+fn at_least(value: u64, wanted: u64) -> Option<Result<u64, WaitError>> {
+    (value >= wanted).then_some(Ok(value))
 }

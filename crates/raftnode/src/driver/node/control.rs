@@ -46,12 +46,8 @@ impl Node {
             }
             Control::SnapshotTaken { mark, announcement } => {
                 let sent = self.out.snapshots.oldest();
-                self.compaction.compactor.snapshot_written(
-                    &mut self.core,
-                    *mark,
-                    announcement,
-                    sent,
-                )?;
+                let compactor = &mut self.compaction.compactor;
+                compactor.snapshot_written(&mut self.core, *mark, announcement, sent)?;
                 self.begin_compaction_tasks()?;
             }
             Control::SnapshotFailed => self.snapshot_failed(),
@@ -60,27 +56,12 @@ impl Node {
             Control::Marked { mark, announcement } => {
                 fail_point!("raftAfterMarkSnap", self.shared.id);
                 let sent = self.out.snapshots.oldest();
-                self.compaction.compactor.snapshot_marked(
-                    &mut self.core,
-                    *mark,
-                    announcement,
-                    sent,
-                )?;
+                let compactor = &mut self.compaction.compactor;
+                compactor.snapshot_marked(&mut self.core, *mark, announcement, sent)?;
                 self.begin_compaction_tasks()?;
             }
-            Control::Reconfigured => {
-                self.settings = self.shared.settings.lock().clone();
-                self.core.reconfigure(&self.settings);
-                self.compaction.compactor.settings = self.settings.clone();
-                self.tell_apply(ApplyJob::Reconfigured);
-            }
-            Control::SnapshotSent { to, index, ok } => {
-                if self.out.snapshots.ended(to, index, ok, self.shared.now()) {
-                    fail_point!("raftBeforeReportSnap", self.shared.id);
-                    self.core.handle_snapshot_sent(to, ok); // raft-rs hears of every transfer's end (O10)
-                    fail_point!("raftAfterReportSnap", self.shared.id);
-                }
-            }
+            Control::Reconfigured => self.reconfigured(),
+            Control::SnapshotSent { to, index, ok } => self.snapshot_sent(to, index, ok),
             Control::SnapshotArrived { from, message, reply } => {
                 fail_point!("raftBeforeStepSnap", self.shared.id);
                 let taken = self.core.handle_snapshot(from, *message); // its file is complete (O25)
@@ -90,20 +71,7 @@ impl Node {
             }
             Control::Fingerprint { index, value } => self.on_fingerprint(index, value),
             Control::MemberLists(answers) => self.add_discovered_peers(&answers),
-            Control::Unwelcome(reason) => {
-                log::error!(
-                    "member {:x} stops, because the other members object: {reason}",
-                    self.shared.id
-                );
-                if let Unwelcome::Verdict { verdict, .. } = reason {
-                    self.submit(WriteJob::Verdict(verdict))?; // a verdict outlasts a restart (M19)
-                }
-                if matches!(reason, Unwelcome::Removed { .. }) {
-                    self.removal_reported();
-                } else {
-                    self.ending.end(NodeEnd::Failed(Arc::new(reason.into())));
-                }
-            }
+            Control::Unwelcome(reason) => self.on_unwelcome(reason)?,
             Control::Failed(error) => self.ending.end(NodeEnd::Failed(error)),
             Control::Hello { peer, term, hello, summary } => {
                 self.core.handle_hello(peer, term, &hello, summary.map(|summary| *summary));
@@ -115,6 +83,39 @@ impl Node {
                 }
             }
             Control::Stop { transfer_until } => self.on_stop(transfer_until),
+        }
+        Ok(())
+    }
+
+    fn reconfigured(&mut self) {
+        self.settings = self.shared.settings.lock().clone();
+        self.core.reconfigure(&self.settings);
+        self.compaction.compactor.settings = self.settings.clone();
+        self.tell_apply(ApplyJob::Reconfigured);
+    }
+
+    fn snapshot_sent(&mut self, to: u64, index: u64, ok: bool) {
+        let is_report_due = self.out.snapshots.ended(to, index, ok, self.shared.now());
+        if is_report_due {
+            fail_point!("raftBeforeReportSnap", self.shared.id);
+            self.core.handle_snapshot_sent(to, ok); // raft-rs hears of every transfer's end (O10)
+            fail_point!("raftAfterReportSnap", self.shared.id);
+        }
+    }
+
+    fn on_unwelcome(&mut self, reason: Unwelcome) -> Result<(), NodeError> {
+        log::error!(
+            "member {:x} stops, because the other members object: {reason}",
+            self.shared.id
+        );
+        if let Unwelcome::Verdict { verdict, .. } = reason {
+            self.submit(WriteJob::Verdict(verdict))?; // a verdict outlasts a restart (M19)
+        }
+
+        if matches!(reason, Unwelcome::Removed { .. }) {
+            self.removal_reported();
+        } else {
+            self.ending.end(NodeEnd::Failed(Arc::new(reason.into())));
         }
         Ok(())
     }
@@ -132,13 +133,8 @@ impl Node {
             "the state was replaced by the leader's snapshot of entry {index}"
         );
 
-        self.compaction.compactor.restored(
-            &mut self.core,
-            mark,
-            head,
-            announcement,
-            self.out.snapshots.oldest(),
-        );
+        let sent = self.out.snapshots.oldest();
+        self.compaction.compactor.restored(&mut self.core, mark, head, announcement, sent);
 
         self.publish_levels();
         self.on_events()?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use oarlock_core::driver::handshake;
 use oarlock_core::util::hex::Hex;
-use oarlock_core::{Busy, NodeEnd, ReadError, StepError, TransferError};
+use oarlock_core::{Busy, NodeEnd, ReadError, Status, StepError, TransferError, WaitError};
 use oarlock_transport::Refusal;
 use raft::eraftpb::MessageType::{MsgHeartbeat, MsgHeartbeatResponse};
 
@@ -19,7 +19,9 @@ impl Node {
         if data.is_empty() {
             return;
         }
-        let (now, mut proposed) = (self.now, 0);
+
+        let now = self.now;
+        let mut proposed = 0;
         for data in data.drain(..) {
             match data {
                 Data::Propose { proposal, deadline } => {
@@ -50,17 +52,7 @@ impl Node {
                 Data::Forward { from, forward } => self.core.handle_forward(from, forward),
                 Data::ForwardReply { from, reply } => self.core.handle_forward_reply(from, &reply),
                 Data::Read { resolver, deadline, kind } => self.read(resolver, deadline, kind),
-                Data::Transfer { resolver, .. } if self.callers.transfers.is_full() => {
-                    resolver.resolve(Err(TransferError::Busy(Busy::Requests)));
-                }
-                Data::Transfer { to, resolver, deadline } => {
-                    let to = to.unwrap_or_else(|| self.core.preferred_leader());
-                    match self.core.handle_transfer(to) {
-                        Ok(()) if to == self.shared.id => resolver.resolve(Ok(())),
-                        Ok(()) => self.callers.transfers.take(to, resolver, deadline),
-                        Err(error) => resolver.resolve(Err(error)),
-                    }
-                }
+                Data::Transfer { to, resolver, deadline } => self.transfer(to, resolver, deadline),
                 Data::Wait { condition, waiter } => self.on_wait(condition, waiter),
                 Data::Backup(request) => self.on_backup(request),
                 Data::Unreachable(peer) => self.core.handle_unreachable(peer),
@@ -72,14 +64,7 @@ impl Node {
                     self.core.advance_ticks(ticks);
                     self.after_ticks();
                 }
-                Data::Status(reply) => {
-                    let mut status =
-                        status(&self.core, &self.shared, &self.out, self.backlog.unapplied());
-                    status.disk_stalled |= self.disks.is_stalled;
-                    self.shared
-                        .publish(|published| published.status = Some(Box::new(status.clone())));
-                    reply.resolve(Ok(status));
-                }
+                Data::Status(reply) => self.answer_status(reply),
             }
         }
 
@@ -143,6 +128,31 @@ impl Node {
         }
     }
 
+    fn transfer(
+        &mut self,
+        to: Option<u64>,
+        resolver: Resolver<(), TransferError>,
+        deadline: Instant,
+    ) {
+        if self.callers.transfers.is_full() {
+            return resolver.resolve(Err(TransferError::Busy(Busy::Requests)));
+        }
+
+        let to = to.unwrap_or_else(|| self.core.preferred_leader());
+        match self.core.handle_transfer(to) {
+            Ok(()) if to == self.shared.id => resolver.resolve(Ok(())),
+            Ok(()) => self.callers.transfers.take(to, resolver, deadline),
+            Err(error) => resolver.resolve(Err(error)),
+        }
+    }
+
+    fn answer_status(&self, reply: Resolver<Status, WaitError>) {
+        let mut status = status(&self.core, &self.shared, &self.out, self.backlog.unapplied());
+        status.disk_stalled |= self.disks.is_stalled;
+        self.shared.publish(|published| published.status = Some(Box::new(status.clone())));
+        reply.resolve(Ok(status));
+    }
+
     pub(super) fn holds_vote_promise(&self) -> bool {
         self.core.is_bound()
     }
@@ -152,9 +162,9 @@ impl Node {
             StepError::Refused(refused) => {
                 self.shared.counters.messages_refused.add(1);
                 let now = self.shared.now();
-                let due =
+                let is_log_due =
                     self.refused_logged.is_none_or(|last| now - last > Duration::from_secs(60));
-                if refused.is_fault() && due {
+                if refused.is_fault() && is_log_due {
                     self.refused_logged = Some(now);
                     let sender = self.shared.member_label(from);
                     log::warn!(
@@ -180,7 +190,8 @@ impl Node {
         if !self.ending.is_removed()
             && handshake::must_stop(refusal, peer, &self.core, &self.shared.config)
         {
-            let (me, witness) = (self.shared.own_label(), self.shared.member_label(peer));
+            let me = self.shared.own_label();
+            let witness = self.shared.member_label(peer);
             log::log!(
                 self.shared.warn_unless_hosted(),
                 id:% = Hex(self.shared.id), peer:% = Hex(peer);
@@ -193,10 +204,15 @@ impl Node {
     /// Handles another member's report that this one was removed. If a local caller requested the removal, the caller
     /// is answered, and gets time to pass the answer on before the node ends.
     pub(super) fn removal_reported(&mut self) {
-        match (self.core.answer_own_removal(), self.ending.is_removed()) {
-            (true, false) => self.ending.note_removal(self.shared.now()),
-            (false, false) => self.ending.end(NodeEnd::Removed),
-            (_, true) => {}
+        let was_requested_here = self.core.answer_own_removal();
+        if self.ending.is_removed() {
+            return;
+        }
+
+        if was_requested_here {
+            self.ending.note_removal(self.shared.now());
+        } else {
+            self.ending.end(NodeEnd::Removed);
         }
     }
 }

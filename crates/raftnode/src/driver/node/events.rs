@@ -7,13 +7,12 @@ use oarlock_core::bootstrap::{Unwelcome, Verdict};
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{
-    Event, NodeEnd, NodeError, ProposeError, Quarantine, ReadError, Role, RoleChange,
+    Event, NodeEnd, NodeError, ProposeError, Quarantine, ReadError, Role, RoleChange, Vitals,
 };
 use oarlock_logstore::LogError;
 
 use super::Node;
 use crate::driver::disk::writer::WriteJob;
-use crate::driver::state::Published;
 
 impl Node {
     #[deny(clippy::wildcard_enum_match_arm)]
@@ -40,16 +39,7 @@ impl Node {
                 }
                 Event::SnapshotWanted(wish) => self.want_snapshot_for(wish.to),
                 Event::Quarantined(quarantine) => self.quarantined(quarantine)?,
-                Event::Removed => {
-                    let me = self.shared.own_label();
-                    log::log!(
-                        self.shared.warn_unless_hosted(),
-                        id:% = Hex(self.shared.id);
-                        "this member, {me}, was removed from the cluster, so its node stops"
-                    );
-                    self.ending.note_removal(self.shared.now());
-                    self.core.refuse_waiting(&ProposeError::NotMember);
-                }
+                Event::Removed => self.removed(),
                 Event::Disagreement { index, reason } => {
                     return Err(NodeError::Disagreement { index, reason });
                 }
@@ -61,8 +51,21 @@ impl Node {
         Ok(())
     }
 
+    fn removed(&mut self) {
+        let me = self.shared.own_label();
+        log::log!(
+            self.shared.warn_unless_hosted(),
+            id:% = Hex(self.shared.id);
+            "this member, {me}, was removed from the cluster, so its node stops"
+        );
+
+        self.ending.note_removal(self.shared.now());
+        self.core.refuse_waiting(&ProposeError::NotMember);
+    }
+
     fn quarantined(&mut self, quarantine: Quarantine) -> Result<(), NodeError> {
-        let (id, me) = (self.shared.id, self.shared.own_label());
+        let id = self.shared.id;
+        let me = self.shared.own_label();
         let Quarantine { commit, last_index, verdict, .. } = quarantine;
         if let Some(verdict @ Verdict::Diverged { .. }) = verdict {
             log::error!(
@@ -103,7 +106,9 @@ impl Node {
     }
 
     fn log_promise(&self, by: u64, promise: Duration, enough: bool) {
-        let (id, voter, by) = (self.shared.id, self.shared.member_label(by), Hex(by));
+        let id = self.shared.id;
+        let voter = self.shared.member_label(by);
+        let by = Hex(by);
         let takes = self.shared.config.promise();
 
         if enough {
@@ -200,7 +205,8 @@ impl Node {
 
     /// Gives the transport the applied members. During the replay, it only removes peers (M8).
     pub(super) fn update_peers(&mut self) {
-        let (own, transport) = (self.shared.id, Arc::clone(self.out.transport()));
+        let own = self.shared.id;
+        let transport = Arc::clone(self.out.transport());
         let mut vitals = self.core.vitals();
         vitals.applied = self.core.applied();
 
@@ -234,13 +240,7 @@ impl Node {
             self.shared.counters.leader_changes.add(1);
         }
         self.out.heartbeats.reset();
-        let (id, term, leader) = (self.shared.id, vitals.term, vitals.leader);
-        let (me, role) = (self.shared.own_label(), vitals.role);
-        let who = if leader == 0 { "unknown".to_owned() } else { self.shared.member_label(leader) };
-        log::info!(
-            id:% = Hex(id), term, leader:% = Hex(leader), role:?;
-            "member {me} is {role:?} in term {term}; the leader is {who}"
-        );
+        self.log_role(&vitals);
 
         self.shared.publish(|published| {
             published.vitals = vitals;
@@ -248,17 +248,28 @@ impl Node {
                 published.stuck.clear();
             }
         });
-        let has_difference = |published: &Published| published.comparison.difference.is_some();
-        if vitals.role == Role::Leader && self.shared.read(has_difference) {
+        let leads = vitals.role == Role::Leader;
+        if leads && self.shared.read(|published| published.comparison.difference.is_some()) {
             self.comparisons.begin_at(self.shared.now()); // the last leader may not have acted on it (O30)
         }
 
         self.shared.observer.role_changed(&vitals);
-        self.callers.transfers.leader(leader);
+        self.callers.transfers.leader(vitals.leader);
         // A majority confirms a leader's term (O31).
-        self.callers.reads.note_leadership(self.core.leads_in(), leader);
+        self.callers.reads.note_leadership(self.core.leads_in(), vitals.leader);
         if self.shared.questions.any() {
             self.send_due_questions(self.shared.now());
         }
+    }
+
+    fn log_role(&self, vitals: &Vitals) {
+        let Vitals { term, leader, role, .. } = *vitals;
+        let id = self.shared.id;
+        let me = self.shared.own_label();
+        let who = if leader == 0 { "unknown".to_owned() } else { self.shared.member_label(leader) };
+        log::info!(
+            id:% = Hex(id), term, leader:% = Hex(leader), role:?;
+            "member {me} is {role:?} in term {term}; the leader is {who}"
+        );
     }
 }

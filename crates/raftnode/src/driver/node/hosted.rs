@@ -26,7 +26,8 @@ pub(crate) struct HostedLoop {
 
 impl HostedLoop {
     pub(crate) fn new(node: Node) -> Self {
-        let (shared, waiters) = (Arc::clone(&node.shared), Arc::clone(&node.waiters));
+        let shared = Arc::clone(&node.shared);
+        let waiters = Arc::clone(&node.waiters);
         Self { state: LoopState::new(node), shared, waiters, stop_deadline: None }
     }
 
@@ -47,29 +48,34 @@ impl HostedLoop {
             }
 
             node.update_budget();
-            node.shared
-                .is_asleep
-                .store(node.sleep.is_asleep && !node.ending.is_due(), Ordering::Relaxed);
+            let is_asleep = node.sleep.is_asleep && !node.ending.is_due();
+            node.shared.is_asleep.store(is_asleep, Ordering::Relaxed);
             Ok(())
         });
-        if due.is_some() {
-            return due;
-        }
-        let (node, end) = (self.state.node.as_mut()?, self.state.end.clone()?);
-        let (shared, now) = (&self.shared, self.shared.now());
+
+        due.or_else(|| self.continue_stop(is_released))
+    }
+
+    /// Takes the next step of the stop. Returns when to call it again; `None` once the node has ended.
+    fn continue_stop(&mut self, is_released: impl FnOnce() -> bool) -> Option<Instant> {
+        let node = self.state.node.as_mut()?;
+        let end = self.state.end.clone()?;
+        let shared = &self.shared;
+        let now = shared.now();
         let deadline = *self.stop_deadline.get_or_insert_with(|| {
             guard_stop(shared, &*self.waiters, || node.release());
             // As with threads, the node ends before `shutdown` times out (O46).
             shared.after(shared.config.stop_timeout / 4 * 3)
         });
-        let is_released = is_released();
-        if !is_released && now < deadline {
-            return Some(deadline.min(now + STOP_POLL));
-        }
-        if !is_released {
+
+        if !is_released() {
+            if now < deadline {
+                return Some(deadline.min(now + STOP_POLL));
+            }
             let me = shared.own_label();
             log::warn!("the log or the state machine of member {me} hangs, and is left behind");
         }
+
         let mut node = self.state.node.take()?;
         guard_stop(shared, &*self.waiters, move || node.announce(end));
         None

@@ -29,8 +29,13 @@ struct CoreCounts {
 
 impl LastPublished {
     pub(super) fn new(core: &Core) -> Self {
-        let (progress, leadership, unapplied_births, counted) = Default::default();
-        Self { progress, leadership, rises: core.rises().clone(), unapplied_births, counted }
+        Self {
+            progress: None,
+            leadership: (None, 0),
+            rises: core.rises().clone(),
+            unapplied_births: Vec::new(),
+            counted: CoreCounts::default(),
+        }
     }
 
     /// The term in which this node leads and has applied an entry.
@@ -47,19 +52,31 @@ impl LastPublished {
     }
 
     pub(super) fn update_rises(&mut self, rises: &Rises) -> bool {
-        (self.rises != *rises).then(|| self.rises.clone_from(rises)).is_some()
+        if self.rises == *rises {
+            return false;
+        }
+        self.rises.clone_from(rises);
+        true
     }
 
     pub(super) fn update_births(&mut self, births: &[(u64, u64)]) -> bool {
-        (self.unapplied_births != births).then(|| self.unapplied_births = births.to_vec()).is_some()
+        if self.unapplied_births == births {
+            return false;
+        }
+        self.unapplied_births = births.to_vec();
+        true
     }
 
     /// Adds to the `counters` what the core has counted since the last call.
     pub(super) fn add_counts(&mut self, core: &Core, counters: &Counters) {
-        let since = |last: &mut u64, now: u64| now - std::mem::replace(last, now);
         let CoreCounts { read_retries, ticks_skipped, inflight_pauses } = &mut self.counted;
-        counters.read_retries.add(since(read_retries, core.read_retries()));
-        counters.ticks_skipped.add(since(ticks_skipped, core.ticks_skipped()));
-        counters.inflight_pauses.add(since(inflight_pauses, core.inflight_pauses()));
+        counters.read_retries.add(increase(read_retries, core.read_retries()));
+        counters.ticks_skipped.add(increase(ticks_skipped, core.ticks_skipped()));
+        counters.inflight_pauses.add(increase(inflight_pauses, core.inflight_pauses()));
     }
+}
+
+/// Sets a count to its `present` value, and returns by how much it has grown.
+const fn increase(count: &mut u64, present: u64) -> u64 {
+    present - std::mem::replace(count, present)
 }

@@ -39,11 +39,11 @@ impl Node {
             let held_back_by = self.shared.held_back_by(needed);
             let is_blocked = held_back_by.iter().any(|member| member.reads.is_some());
             let error = LevelError::new(needed, levels, held_back_by);
-            for (forward, ..) in
-                self.callers.awaiting_level.extract_if(.., |(_, level, deadline)| {
-                    *level == library && (is_blocked || *deadline <= now)
-                })
-            {
+            let refused = self.callers.awaiting_level.extract_if(.., |(_, level, deadline)| {
+                let is_hopeless = is_blocked || *deadline <= now;
+                *level == library && is_hopeless
+            });
+            for (forward, ..) in refused {
                 self.waiters.members(forward.id, Err(ChangeMembersError::Level(error.clone())));
             }
         }
@@ -56,8 +56,8 @@ impl Node {
         }
 
         let Self { core, shared, .. } = self;
-        let (from, connected) =
-            (core.rises().applied(), shared.connected(&core.configuration().ids()));
+        let from = core.rises().applied();
+        let connected = shared.connected(&core.configuration().ids());
         let to = levels::raise(core, &mut shared.gate.lock(), &shared.config, |id| {
             connected.contains(&id)
         });
@@ -72,7 +72,8 @@ impl Node {
     /// Publishes the levels if they have changed in the log or in its applied part. From then on, they decide which
     /// peers are admitted, and what is sent to them (L2).
     pub(super) fn publish_levels(&mut self) {
-        if !self.last_published.update_rises(self.core.rises()) {
+        let has_changed = self.last_published.update_rises(self.core.rises());
+        if !has_changed {
             return;
         }
         self.shared.gate.lock().follow(self.core.rises());

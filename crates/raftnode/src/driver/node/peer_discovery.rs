@@ -3,17 +3,18 @@
 
 use std::sync::Arc;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use oarlock_admission::ask_all;
+use oarlock_admission::network::answer_timeout;
 use oarlock_core::driver::peer_discovery::unknown_members;
 use oarlock_membership::Cluster;
 use oarlock_transport::{QUERY_MEMBERS, Transport};
 
 use super::Node;
 use crate::driver::inbox::input::Control;
-use oarlock_admission::ask_all;
-use oarlock_admission::network::answer_timeout;
+use crate::driver::state::NodeState;
 
 impl Node {
     /// Asks the other members for peers, on a new thread, while no leader is known.
@@ -33,25 +34,31 @@ impl Node {
         }
 
         let shared = Arc::clone(&self.shared);
-        let ask = move || {
-            let Some(transport) = shared.transport.get() else { return };
-            let answers = ask_all(&others, |(id, urls)| {
-                transport.query(*id, urls, QUERY_MEMBERS, Bytes::new(), answer_timeout(timeout))
-            });
-            shared.inbox.control(Control::MemberLists(answers.into_iter().flatten().collect()));
-        };
         // If no thread can be started, the next round tries again.
-        let _ = thread::Builder::new().name("oarlock-search".into()).spawn(ask);
+        let thread = thread::Builder::new().name("oarlock-search".into());
+        let _ = thread.spawn(move || ask_for_members(&shared, &others, timeout));
     }
 
     /// Dials the peers that only other members knew.
     pub(super) fn add_discovered_peers(&mut self, answers: &[Cluster]) {
-        let (own, removed) = (self.shared.id, self.core.gone());
-        let is_known = |id| id == own || self.out.peers.contains(id) || removed.contains(&id);
-        let found = unknown_members(self.core.cluster().id(), answers, is_known);
+        let own = self.shared.id;
+        let removed = self.core.gone();
+        let found = unknown_members(self.core.cluster().id(), answers, |id| {
+            id == own || self.out.peers.contains(id) || removed.contains(&id)
+        });
         if !found.is_empty() {
             let transport = Arc::clone(self.out.transport());
             self.out.peers.add(own, &*transport, found.into_iter());
         }
     }
+}
+
+/// Asks the `others` at their URLs, and reports their answers to the node.
+fn ask_for_members(shared: &NodeState, others: &[(u64, Vec<String>)], election_timeout: Duration) {
+    let Some(transport) = shared.transport.get() else { return };
+    let timeout = answer_timeout(election_timeout);
+    let answers = ask_all(others, |(id, urls)| {
+        transport.query(*id, urls, QUERY_MEMBERS, Bytes::new(), timeout)
+    });
+    shared.inbox.control(Control::MemberLists(answers.into_iter().flatten().collect()));
 }

@@ -32,7 +32,8 @@ impl Publisher {
 impl Node {
     /// The profile that the owner wants, if the cluster has another one and its level allows profiles.
     fn unpublished_profile(&self) -> Option<AttributeUpdate> {
-        let (member, profile) = (self.shared.id, self.shared.profile.lock().clone()?);
+        let member = self.shared.id;
+        let profile = self.shared.profile.lock().clone()?;
         let is_due = self.has_request_level() && *self.core.cluster().profile(member) != profile;
         is_due.then_some(AttributeUpdate::Profile { member, profile })
     }
@@ -55,15 +56,19 @@ impl Node {
         }
 
         let vitals = self.core.vitals();
-        if vitals.leader == 0
-            || self.core.applied() < *self.publisher.replay.get_or_insert(vitals.commit)
-        {
+        if vitals.leader == 0 {
+            return;
+        }
+        let replay_end = *self.publisher.replay.get_or_insert(vitals.commit);
+        if self.core.applied() < replay_end {
             return;
         }
 
-        if self.core.cluster().member(self.shared.id).is_none()
-            || now < self.shared.attributes.get().1
-        {
+        if self.core.cluster().member(self.shared.id).is_none() {
+            return;
+        }
+        let (_, grace_end) = self.shared.attributes.get();
+        if now < grace_end {
             return;
         }
 

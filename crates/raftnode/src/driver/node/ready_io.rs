@@ -71,14 +71,16 @@ impl Driver for Node {
 
     fn prepare(&mut self, effects: &mut Effects) -> WriteHint {
         self.publish_levels(); // before anything is sent
-        if self.last_published.update_births(self.core.unapplied_births()) {
+        let have_births_changed = self.last_published.update_births(self.core.unapplied_births());
+        if have_births_changed {
             self.publish_directory_ids();
         }
         if !self.ticker.is_inert() {
             self.delayed_ack.withhold(effects);
         }
-        let (held, leads) =
-            (&effects.after_persist.messages, self.core.vitals().role == Role::Leader);
+
+        let held = &effects.after_persist.messages;
+        let leads = self.core.vitals().role == Role::Leader;
         WriteHint {
             // No other member waits for a leader's own write, because the followers already have the entries (O4).
             awaited: !leads || !held.is_empty(),
@@ -100,18 +102,27 @@ impl Driver for Node {
         let leadership = (established.or_else(|| self.core.established_in()), vitals.leader);
         let leads_alone = leadership.0.is_some() && self.core.is_alone();
 
-        let current = (vitals, self.core.durable_index(), leads_alone, self.core.history());
-        if self.last_published.update_progress(current) {
+        let durable = self.core.durable_index();
+        let history = self.core.history();
+        let has_progress =
+            self.last_published.update_progress((vitals, durable, leads_alone, history));
+        if has_progress {
             self.waiters.note_progress(&vitals);
-            self.shared.publish(|it| {
-                (it.vitals, it.durable, it.leads_alone, it.history) = current;
-                if let Some((summary, copy)) = self.core.log_summary().zip(it.summary.as_mut()) {
+            self.shared.publish(|published| {
+                published.vitals = vitals;
+                published.durable = durable;
+                published.leads_alone = leads_alone;
+                published.history = history;
+                if let Some(summary) = self.core.log_summary()
+                    && let Some(copy) = &mut published.summary
+                {
                     summary.update_copy(copy);
                 }
             });
         }
 
-        if self.last_published.update_leadership(leadership) {
+        let has_new_leadership = self.last_published.update_leadership(leadership);
+        if has_new_leadership {
             // Gains and losses of the leadership alternate (O41).
             self.shared.subscribers.update(|now| (now.leads_in, now.leader) = leadership);
         }
@@ -158,7 +169,8 @@ impl Driver for Node {
             self.measure_disks(self.now);
         }
 
-        let (number, persist) = (persist.number, Stage::from(persist));
+        let number = persist.number;
+        let persist = Stage::from(persist);
         self.backlog.add_write(number, self.now, persist.bytes + overhead);
         self.submit(WriteJob::Write { persist, awaited, urgency, ack })
     }

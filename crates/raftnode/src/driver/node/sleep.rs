@@ -29,7 +29,9 @@ impl Node {
         if !self.shared.is_hosted {
             return false;
         }
-        let (vitals, core) = (self.core.vitals(), &mut self.core);
+
+        let vitals = self.core.vitals();
+        let core = &mut self.core;
         let standing = Standing {
             term: vitals.term,
             leader: if core.is_driven() { vitals.leader } else { 0 },
@@ -49,10 +51,12 @@ impl Node {
         }
 
         // Subscribers learn of a lost or a new connection only at a tick.
-        let has_news = std::mem::replace(&mut self.sleep.silent, liveness.silent.len())
-            != liveness.silent.len();
+        let has_news = self.sleep.silent != liveness.silent.len();
+        self.sleep.silent = liveness.silent.len();
         self.flow.awaits_tick |= has_news;
-        self.core.is_idle(&liveness.silent) && self.is_idle() && !(has_news && self.sleep.is_asleep)
+
+        let must_wake = has_news && self.sleep.is_asleep;
+        self.core.is_idle(&liveness.silent) && self.is_idle() && !must_wake
     }
 
     /// Whether the driver has no work.
@@ -82,17 +86,20 @@ impl Node {
     /// or if the peers' liveness has changed.
     pub(super) fn update_liveness(&mut self) -> Result<(), NodeError> {
         let vitals = self.core.vitals();
-        let is_news = self.sleep.told.is_some_and(|told| told != (vitals.term, vitals.leader));
-        let is_news =
-            is_news || self.sleep.is_watched() && self.shared.runtime.has_liveness_changed();
-        if !(self.sleep.is_asleep || vitals.leader == 0 || is_news) {
+        let has_news = self.sleep.told.is_some_and(|told| {
+            told != (vitals.term, vitals.leader) || self.shared.runtime.has_liveness_changed()
+        });
+        if !self.sleep.is_asleep && vitals.leader != 0 && !has_news {
             return Ok(());
         }
 
-        if self.consult_runtime() {
+        let may_sleep = self.consult_runtime();
+        if may_sleep {
             return Ok(());
         }
-        if std::mem::take(&mut self.sleep.is_asleep) {
+
+        if self.sleep.is_asleep {
+            self.sleep.is_asleep = false;
             // The ticks missed during sleep are not replayed, because they would shorten a vote promise from this pass.
             self.ticker = Ticker::new(self.shared.config.heartbeat_interval, self.now);
         }

@@ -31,7 +31,8 @@ impl WriteLatency {
 
         self.newest.take_if(|(index, _)| *index != last_index);
         if durable < last_index {
-            self.pending.get_or_insert(*self.newest.get_or_insert((last_index, now)));
+            let newest = *self.newest.get_or_insert((last_index, now));
+            self.pending.get_or_insert(newest);
         }
         took
     }
@@ -118,8 +119,13 @@ impl ApplyWatch {
             *self = Self { steps, ..Self::new(now) };
             return false;
         }
-        let late = now.saturating_duration_since(self.since) > timeout;
-        late && !std::mem::replace(&mut self.stalled, true)
+
+        let is_late = now.saturating_duration_since(self.since) > timeout;
+        if !is_late || self.stalled {
+            return false;
+        }
+        self.stalled = true;
+        true
     }
 }
 

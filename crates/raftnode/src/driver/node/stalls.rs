@@ -46,22 +46,25 @@ impl DiskWatch {
     }
 
     fn note_round_trip(&mut self, now: Instant, took: Duration) {
-        match self.round_trips {
-            Some((_, ended)) if now < ended + took => {}
-            last => {
-                self.round_trips = Some(([took, last.map_or(Duration::ZERO, |it| it.0[0])], now));
-            }
-        }
+        let previous = match self.round_trips {
+            Some((_, ended)) if now < ended + took => return,
+            Some(([previous, _], _)) => previous,
+            None => Duration::ZERO,
+        };
+        self.round_trips = Some(([took, previous], now));
     }
 }
 
 impl Node {
     /// Updates the latencies. Call it when entries are written, and when they may have been acknowledged.
     pub(super) fn measure_disks(&mut self, now: Instant) {
-        let (core, disks) = (&self.core, &mut self.disks);
+        let core = &self.core;
+        let disks = &mut self.disks;
         let Some(matched) = core.best_matched() else {
-            (disks.own, disks.fastest_voter, disks.round_trips, disks.trailing) =
-                Default::default();
+            disks.own = WriteLatency::default();
+            disks.fastest_voter = WriteLatency::default();
+            disks.round_trips = None;
+            disks.trailing = Trailing::default();
             return;
         };
 
@@ -73,14 +76,16 @@ impl Node {
         }
 
         if let Some(took) = disks.own.follow(now, core.durable_index(), core.log_bounds().1) {
-            let (fastest, timeout) = (disks.round_trip(now), self.shared.config.election_timeout());
+            let fastest = disks.round_trip(now);
+            let timeout = self.shared.config.election_timeout();
             disks.is_slow |= disks.trailing.observe(now, took, fastest, timeout);
         }
     }
 
     /// Transfers leadership if this leader's disk is persistently slower than another voter's (O51).
     fn hand_over_if_disk_slow(&mut self, now: Instant, timeout: Duration) {
-        if std::mem::take(&mut self.disks.is_slow) {
+        if self.disks.is_slow {
+            self.disks.is_slow = false;
             self.disks.slow_until = Some(now + timeout * SLOW_TIMEOUTS);
             self.core.handle_slow_disk(self.disks.faster);
             if self.core.is_transferring() {
@@ -91,7 +96,8 @@ impl Node {
                     self.shared.own_label()
                 );
             }
-        } else if self.disks.slow_until.take_if(|until| now >= *until).is_some() {
+        } else if self.disks.slow_until.is_some_and(|until| now >= until) {
+            self.disks.slow_until = None;
             self.core.handle_slow_disk(None);
         }
     }
@@ -115,10 +121,16 @@ impl Node {
             return; // time does not pass by itself
         }
 
+        self.check_disk_stall(now, timeout);
+        self.check_apply_stall(now, timeout);
+    }
+
+    fn check_disk_stall(&mut self, now: Instant, timeout: Duration) {
         let waits = [self.backlog.oldest_write(), self.backlog.reading];
         let [write, read] = waits.map(|since| Some(now.saturating_duration_since(since?)));
         let stalled = has_stalled([write, read], timeout);
-        if !std::mem::replace(&mut self.disks.is_stalled, stalled) && stalled {
+        let was_stalled = std::mem::replace(&mut self.disks.is_stalled, stalled);
+        if stalled && !was_stalled {
             self.shared.report_stall(Stalled::Disk, timeout);
         }
 
@@ -130,10 +142,14 @@ impl Node {
         if gives_way != self.core.is_disk_stalled() {
             self.core.handle_disk_stall(gives_way);
         }
+    }
 
+    fn check_apply_stall(&mut self, now: Instant, timeout: Duration) {
         let steps = self.shared.apply_steps.load(Ordering::Relaxed);
         let restores = self.backlog.is_restoring || self.shared.is_to_be_restored();
-        if self.apply_watch.stalls(now, self.backlog.unapplied() > 0 || restores, steps, timeout) {
+        let is_busy = self.backlog.unapplied() > 0 || restores;
+        let is_new_stall = self.apply_watch.stalls(now, is_busy, steps, timeout);
+        if is_new_stall {
             if restores {
                 self.shared.report_long_restore(timeout);
             } else {

@@ -1,7 +1,7 @@
 //! Ends a node in order, and within time limits (O14). [`Node::finish`] defines the order.
 
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::RecvTimeoutError;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use oarlock_core::util::chain::Chain;
@@ -14,9 +14,12 @@ use crate::driver::inbox::input::Data;
 
 impl Node {
     pub(super) fn on_stop(&mut self, transfer_until: Option<Instant>) {
-        match transfer_until {
-            Some(until) if self.hand_over() => self.ending.hand_over_until = Some(until),
-            _ => self.ending.end(NodeEnd::Stopped),
+        let Some(until) = transfer_until else { return self.ending.end(NodeEnd::Stopped) };
+        let has_successor = self.hand_over();
+        if has_successor {
+            self.ending.hand_over_until = Some(until);
+        } else {
+            self.ending.end(NodeEnd::Stopped);
         }
     }
 
@@ -37,25 +40,21 @@ impl Node {
     /// Stops accepting, finishes the write in progress, stops the transport, closes the log; each within bounds (O14).
     pub(super) fn finish(mut self, end: NodeEnd) {
         let timeout = self.shared.config.stop_timeout;
-        let (id, begun) = (self.shared.id, Instant::now());
+        let id = self.shared.id;
+        let begun = Instant::now();
+
         self.refuse_callers();
         let written = self.threads.writer.drain(timeout);
         self.disconnect();
 
         // `timeout` covers the whole shutdown. A state machine that hangs must leave time to close the log (O46).
         let Threads { apply_done, reader, writer, .. } = &mut self.threads;
-        let has_apply_ended = |within: Duration| {
-            let left = within.saturating_sub(begun.elapsed());
-            apply_done
-                .as_ref()
-                .is_none_or(|done| done.recv_timeout(left) == Err(RecvTimeoutError::Disconnected))
-        };
-        let applied = has_apply_ended(timeout / 2);
+        let applied = wait_for_end(apply_done.as_ref(), begun, timeout / 2);
         let read = reader.close(timeout);
         fail_point!("raftBeforeLogClose", id);
         let closed = writer.close(timeout);
         fail_point!("raftAfterLogClose", id);
-        let applied = applied || has_apply_ended(timeout / 4 * 3);
+        let applied = applied || wait_for_end(apply_done.as_ref(), begun, timeout / 4 * 3);
 
         if !(written && applied && read && closed) {
             log::warn!(
@@ -126,8 +125,15 @@ impl Node {
         let status = status(&self.core, &self.shared, &self.out, self.backlog.unapplied());
         self.shared.publish(|published| {
             published.status = Some(Box::new(status));
-            (published.vitals.role, published.vitals.leader) = (Role::Follower, 0);
+            published.vitals.role = Role::Follower;
+            published.vitals.leader = 0;
             published.end = Some(end);
         });
     }
+}
+
+/// Waits for the thread that disconnects `done`, for at most `limit` after `begun`. Returns whether it has ended.
+fn wait_for_end(done: Option<&Receiver<()>>, begun: Instant, limit: Duration) -> bool {
+    let left = limit.saturating_sub(begun.elapsed());
+    done.is_none_or(|done| done.recv_timeout(left) == Err(RecvTimeoutError::Disconnected))
 }

@@ -16,7 +16,8 @@ pub(super) const IDLE: Duration = Duration::from_secs(1);
 
 impl Node {
     pub(super) fn next_wake(&self) -> Instant {
-        let (now, is_asleep) = (self.now, self.sleep.is_asleep);
+        let now = self.now;
+        let is_asleep = self.sleep.is_asleep;
         let stall =
             self.backlog.oldest_write().map(|at| at + self.shared.config.election_timeout());
 
@@ -46,13 +47,7 @@ impl Node {
         self.propose_at_level(now);
         self.expire_proposals(now);
         self.callers.expire(now);
-        let error =
-            if self.core.vitals().leader == 0 { ReadError::NoLeader } else { ReadError::TimedOut };
-        let expired = self.callers.reads.expire(now, &error);
-        if !expired.is_empty() {
-            self.shared.counters.reads_failed.add(expired.len() as u64);
-            self.core.cancel_reads(&|token| expired.binary_search(&token).is_ok());
-        }
+        self.expire_reads(now);
 
         if now >= self.next_questions && self.shared.questions.any() {
             self.send_due_questions(now);
@@ -104,28 +99,45 @@ impl Node {
         }
     }
 
+    fn expire_reads(&mut self, now: Instant) {
+        let error =
+            if self.core.vitals().leader == 0 { ReadError::NoLeader } else { ReadError::TimedOut };
+        let expired = self.callers.reads.expire(now, &error);
+        if !expired.is_empty() {
+            self.shared.counters.reads_failed.add(expired.len() as u64);
+            self.core.cancel_reads(&|token| expired.binary_search(&token).is_ok());
+        }
+    }
+
     /// Runs the ticks that are due. A tick never waits for the disk or the state machine (O12).
     fn on_tick(&mut self, now: Instant) {
         let was_postponed = self.ticker.is_postponed();
-        let (ticks, skipped) = if self.sleep.is_asleep { (0, 0) } else { self.ticker.take(now) };
-        if ticks > 0 {
-            if was_postponed {
-                self.out.heartbeats.reset();
-            }
-            for _ in 0..ticks {
-                if self.consult_runtime() {
-                    self.fall_asleep();
-                    break;
-                }
-                if self.core.forward_timeout().is_some() {
-                    self.check_leader_connection();
-                }
-                self.tick_with_shared_backoff();
-            }
-            self.out.send(self.core.last_words(), self.core.gone()); // tells the others of the commit (O19)
-            self.after_ticks();
-            self.shared.counters.ticks_skipped.add(skipped);
+        if self.sleep.is_asleep {
+            return;
         }
+        let (ticks, skipped) = self.ticker.take(now);
+        if ticks == 0 {
+            return;
+        }
+
+        if was_postponed {
+            self.out.heartbeats.reset();
+        }
+        for _ in 0..ticks {
+            let may_sleep = self.consult_runtime();
+            if may_sleep {
+                self.fall_asleep();
+                break;
+            }
+            if self.core.forward_timeout().is_some() {
+                self.check_leader_connection();
+            }
+            self.tick_with_shared_backoff();
+        }
+
+        self.out.send(self.core.last_words(), self.core.gone()); // tells the others of the commit (O19)
+        self.after_ticks();
+        self.shared.counters.ticks_skipped.add(skipped);
     }
 
     /// Tells the core of a new connection with its leader, after which it repeats lost forwards (O54).
@@ -136,7 +148,8 @@ impl Node {
         }
 
         let connections = self.shared.connections(leader);
-        if std::mem::replace(&mut self.leader_connections, connections) != connections {
+        if self.leader_connections != connections {
+            self.leader_connections = connections;
             self.core.handle_leader_connection();
         }
     }
@@ -167,9 +180,11 @@ impl Node {
     /// Publishes counters once per tick, because they change too often to publish every change.
     pub(super) fn publish_counters(&mut self) {
         self.last_published.add_counts(&self.core, &self.shared.counters);
-        let (matched, term) = (self.core.matched_peers(), self.core.vitals().term);
+        let matched = self.core.matched_peers();
+        let term = self.core.vitals().term;
         self.shared.publish(|published| {
-            (published.matched, published.matched_term) = (matched, term);
+            published.matched = matched;
+            published.matched_term = term;
         });
     }
 }

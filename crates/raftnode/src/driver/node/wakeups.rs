@@ -56,10 +56,14 @@ impl Node {
 /// The urgency of a write's report. It is routine if the write only records a commit index, and no message waits for
 /// it.
 pub(super) fn urgency_of_write(effects: &Effects, leads: bool) -> Urgency {
-    match effects.after_persist.messages.is_empty() {
-        true if only_commits(effects) => Urgency::Routine,
-        true if leads => Urgency::OwnWrite,
-        _ => Urgency::Prompt,
+    if !effects.after_persist.messages.is_empty() {
+        Urgency::Prompt
+    } else if only_commits(effects) {
+        Urgency::Routine
+    } else if leads {
+        Urgency::OwnWrite
+    } else {
+        Urgency::Prompt
     }
 }
 
@@ -97,7 +101,8 @@ impl DelayedAck {
             }
 
             let position = (message.term, message.index);
-            let is_withheld = self.acknowledged.replace(position) == Some(position) && may_withhold;
+            let is_repeated = self.acknowledged.replace(position) == Some(position);
+            let is_withheld = is_repeated && may_withhold;
             if is_withheld {
                 self.withheld = Some(message.clone());
             } else {
@@ -107,9 +112,11 @@ impl DelayedAck {
         });
 
         let messages = &mut effects.after_persist.messages;
-        let is_heartbeat = |it: &&Message| it.get_msg_type() == MessageType::MsgHeartbeatResponse;
-        if let Some(term) = messages.iter().rfind(is_heartbeat).map(|it| it.term) {
-            messages.extend(self.withheld.take().filter(|it| it.term == term));
+        let heartbeat = messages
+            .iter()
+            .rfind(|message| message.get_msg_type() == MessageType::MsgHeartbeatResponse);
+        if let Some(term) = heartbeat.map(|heartbeat| heartbeat.term) {
+            messages.extend(self.withheld.take().filter(|withheld| withheld.term == term));
         }
     }
 }

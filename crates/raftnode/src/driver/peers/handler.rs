@@ -57,50 +57,46 @@ impl PeerHandler {
 
     /// Whether a peer may connect to this node.
     fn check_peer(&self, peer: &PeerInfo) -> Result<HelloExtension, Refusal> {
-        let (cluster, known) = self.shared.read(|published| {
-            let known = handshake::KnownPeer {
-                is_removed: published.removed.contains(&peer.id),
-                history: published.history,
-                birth: published.births.get(&peer.id).copied(),
-                acknowledged: published.matched.get(&peer.id).map(|index| Acknowledged {
-                    term: published.matched_term,
-                    index: *index,
-                    commit: published.vitals.commit,
-                }),
-            };
-            (Arc::clone(&published.cluster), known)
-        });
-        let transport = self.shared.transport.get();
-        // If this start of the peer was admitted before, it may have acknowledged more entries since it sent this
-        // hello. A member that reads only library level 0 sends no start nonce. For such a member, a connection in use
-        // counts, even if it may be of an earlier start.
-        let may_have_grown = |extension: &HelloExtension| match extension.start_nonce {
-            0 => transport.is_some_and(|transport| transport.active_since(peer.id).is_some()),
-            start_nonce => self.shared.is_admitted(peer.id, start_nonce),
-        };
-        let (hello, extension) = handshake::check_hello(&peer.hello, known, may_have_grown)?;
+        let (cluster, known) = self
+            .shared
+            .read(|published| (Arc::clone(&published.cluster), known_peer(published, peer.id)));
+        let (hello, extension) =
+            handshake::check_hello(&peer.hello, known, |extension: &HelloExtension| {
+                self.may_have_grown(peer, extension.start_nonce)
+            })?;
         handshake::check_max_learners(&extension, &cluster)?;
 
-        if cluster.member(peer.id).is_none() && !peer.urls.is_empty() {
+        let is_member = cluster.member(peer.id).is_some();
+        if !is_member && !peer.urls.is_empty() {
             self.unlisted.lock().insert(peer.id, peer.urls.clone());
             self.add_unlisted();
         }
-
-        let is_member = cluster.member(peer.id).is_some();
         handshake::check_levels(peer, is_member, &mut self.shared.gate.lock())?;
 
         // During its replay, this member knows few of its own peers.
-        let is_unlisted = !is_member && self.shared.read(|it| !it.births.contains_key(&peer.id));
+        let is_unlisted =
+            !is_member && self.shared.read(|published| !published.births.contains_key(&peer.id));
         if is_unlisted && extension.is_settled && extension.history == known.history.settled() {
             self.shared.note_unlisted_fellow();
         }
 
-        self.shared
-            .links
-            .record_abilities(peer, Abilities::of(peer.hello.clone()).unwrap_or_default()); // it was decoded above
+        let abilities = Abilities::of(peer.hello.clone()).unwrap_or_default(); // it was decoded above
+        self.shared.links.record_abilities(peer, abilities);
         self.shared.links.record_birth(peer.id, hello.birth);
         self.compare_logs(peer, hello.term, extension);
         Ok(extension)
+    }
+
+    /// Whether this start of the peer was admitted before, and so may have acknowledged more entries since it sent its
+    /// hello.
+    fn may_have_grown(&self, peer: &PeerInfo, start_nonce: u64) -> bool {
+        // A member that reads only library level 0 sends no start nonce. For such a member, a connection in use
+        // counts, even if it may be of an earlier start.
+        if start_nonce == 0 {
+            let transport = self.shared.transport.get();
+            return transport.is_some_and(|transport| transport.active_since(peer.id).is_some());
+        }
+        self.shared.is_admitted(peer.id, start_nonce)
     }
 
     /// Decodes a message for the node thread. Handles other messages itself.
@@ -144,9 +140,12 @@ impl PeerHandler {
     /// compatibility with such transports.
     fn check_handshake(&self) {
         let shared = &self.shared;
-        if !shared.handshake_seen.load(Ordering::Acquire)
-            && !shared.handshake_skipped.swap(true, Ordering::Relaxed)
-        {
+        if shared.handshake_seen.load(Ordering::Acquire) {
+            return;
+        }
+
+        let was_reported = shared.handshake_skipped.swap(true, Ordering::Relaxed);
+        if !was_reported {
             log::error!(
                 id:% = Hex(shared.id);
                 "the transport delivers messages without a handshake, so a member that lost its disk would not be \
@@ -160,9 +159,25 @@ impl PeerHandler {
     /// acknowledged to this peer. Only the node thread can tell, because the published values may be outdated.
     fn compare_logs(&self, peer: &PeerInfo, term: u64, hello: HelloExtension) {
         if self.shared.read(|own| own.summary.is_some() || hello.acknowledged > own.durable) {
-            let (hello, summary) = (Box::new(hello), LogSummary::of(&peer.hello).map(Box::new));
+            let hello = Box::new(hello);
+            let summary = LogSummary::of(&peer.hello).map(Box::new);
             self.shared.inbox.control(Control::Hello { peer: peer.id, term, hello, summary });
         }
+    }
+}
+
+/// What this node knows of a peer, for comparison with its hello.
+fn known_peer(published: &Published, peer: u64) -> handshake::KnownPeer {
+    let acknowledged = published.matched.get(&peer).map(|index| Acknowledged {
+        term: published.matched_term,
+        index: *index,
+        commit: published.vitals.commit,
+    });
+    handshake::KnownPeer {
+        is_removed: published.removed.contains(&peer),
+        history: published.history,
+        birth: published.births.get(&peer).copied(),
+        acknowledged,
     }
 }
 
@@ -171,6 +186,7 @@ impl Handler for PeerHandler {
         let shared = &self.shared;
         let levels = shared.gate.lock().own();
         shared.read(|published| {
+            let acknowledged = shared.acknowledged_by_writer.load(Ordering::SeqCst);
             let own = handshake::LocalNode {
                 id: shared.id,
                 birth: shared.birth,
@@ -178,9 +194,7 @@ impl Handler for PeerHandler {
                 vitals: published.vitals,
                 history: published.history,
                 summary: published.summary.as_deref(),
-                durable: published
-                    .durable
-                    .max(shared.acknowledged_by_writer.load(Ordering::SeqCst)),
+                durable: published.durable.max(acknowledged),
                 cluster: &published.cluster,
                 matched: &published.matched,
                 matched_term: published.matched_term,
@@ -229,7 +243,8 @@ impl Handler for PeerHandler {
         _lane: Lane,
         messages: Vec<(Bytes, Vec<Bytes>)>,
     ) -> Vec<FrameFault> {
-        let (mut decoded, mut faults) = (Vec::with_capacity(messages.len()), Vec::new());
+        let mut decoded = Vec::with_capacity(messages.len());
+        let mut faults = Vec::new();
         for (head, payloads) in messages {
             match self.decode(from, head, payloads) {
                 Ok(data) => decoded.extend(data),
@@ -269,7 +284,8 @@ impl Handler for PeerHandler {
     fn misdirected(&self, peer: &PeerInfo, _member: u64) {
         // The peer may be looking for this member's successor (M20).
         let cluster = self.shared.cluster();
-        if peer.cluster == cluster.id() && cluster.voters().all(|it| it.id == self.shared.id) {
+        let is_sole_voter = cluster.voters().all(|voter| voter.id == self.shared.id);
+        if peer.cluster == cluster.id() && is_sole_voter {
             let _ = self.shared.check_membership(Some(peer)); // the next handshake tries again
         }
     }
@@ -380,11 +396,8 @@ impl TransportPeers {
         if vitals.applied >= vitals.commit {
             replay.senders.retain(|id| !self.peers.contains_key(id));
             let senders = std::mem::take(&mut replay.senders);
-            self.add(
-                own,
-                transport,
-                senders.iter().filter_map(|id| replay.deferred.get(id)).cloned(),
-            );
+            let members = senders.iter().filter_map(|id| replay.deferred.get(id)).cloned();
+            self.add(own, transport, members);
         }
         self.replay = Some(replay);
     }
@@ -445,8 +458,10 @@ impl TransportPeers {
         }
 
         for id in removed {
-            let deferred = self.replay.as_mut().and_then(|replay| replay.deferred.remove(id));
-            if self.peers.remove(id).is_some() || deferred.is_some() {
+            let was_deferred =
+                self.replay.as_mut().is_some_and(|replay| replay.deferred.remove(id).is_some());
+            let was_added = self.peers.remove(id).is_some();
+            if was_added || was_deferred {
                 transport.remove_peer(*id);
             }
         }

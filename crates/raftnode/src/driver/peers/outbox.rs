@@ -93,13 +93,7 @@ impl Outbox {
 
         if let ForwardReply::Accepted { index, .. } = reply {
             self.shared.counters.forwards_accepted.add(1);
-            let has_entry = |it: &Message| {
-                let indexes = it.index + 1..=it.index + it.entries.len() as u64;
-                it.to == to
-                    && it.get_msg_type() == MessageType::MsgAppend
-                    && indexes.contains(index)
-            };
-            if next.iter().any(has_entry) {
+            if next.iter().any(|message| carries_entry(message, to, *index)) {
                 envelope.lane = Lane::Append;
             }
         }
@@ -120,21 +114,29 @@ impl Outbox {
         if interval.is_zero() {
             return;
         }
-        let (now, expected) = (self.shared.now(), 2 * interval);
-        if let Some(late) = self.heartbeats.observe(to, now, expected) {
-            self.shared.counters.heartbeats_late.add(1);
-            self.shared.observer.heartbeat_late(to, late);
-            if self.heartbeats.should_log(to, now) {
-                let name = self.shared.member_label(to);
-                log::log!(
-                    self.shared.warn_unless_hosted(),
-                    id:% = Hex(self.shared.id), to:% = Hex(to), interval:?, expected:?, late:?;
-                    "a heartbeat to member {name} left {late:?} late: they are due every {interval:?} and expected \
-                     within {expected:?}; this member is overloaded, or its disk is slow"
-                );
-            }
+
+        let now = self.shared.now();
+        let expected = 2 * interval;
+        let Some(late) = self.heartbeats.observe(to, now, expected) else { return };
+        self.shared.counters.heartbeats_late.add(1);
+        self.shared.observer.heartbeat_late(to, late);
+
+        if self.heartbeats.should_log(to, now) {
+            let name = self.shared.member_label(to);
+            log::log!(
+                self.shared.warn_unless_hosted(),
+                id:% = Hex(self.shared.id), to:% = Hex(to), interval:?, expected:?, late:?;
+                "a heartbeat to member {name} left {late:?} late: they are due every {interval:?} and expected \
+                 within {expected:?}; this member is overloaded, or its disk is slow"
+            );
         }
     }
+}
+
+/// Whether `message` is an append that takes the entry at `index` to member `to`.
+fn carries_entry(message: &Message, to: u64, index: u64) -> bool {
+    let indexes = message.index + 1..=message.index + message.entries.len() as u64;
+    message.to == to && message.get_msg_type() == MessageType::MsgAppend && indexes.contains(&index)
 }
 
 /// Logs why a message could not be encoded.
@@ -143,9 +145,9 @@ pub(crate) fn sendable(
     shared: &NodeState,
     encoded: Result<Envelope, WireError>,
 ) -> Option<Envelope> {
-    let failed = |error: &WireError| {
+    if let Err(error) = &encoded {
         let id = Hex(shared.id);
         log::error!(id:%, error:%; "a message to another member cannot be sent: {error}");
-    };
-    encoded.inspect_err(failed).ok()
+    }
+    encoded.ok()
 }

@@ -35,6 +35,13 @@ pub(crate) struct ConditionWaiter {
     pub(crate) deadline: Instant,
 }
 
+impl ConditionWaiter {
+    /// Whether the deadline has passed, or the caller has gone.
+    fn is_over(&self, now: Instant) -> bool {
+        self.deadline <= now || !self.resolver.is_awaited()
+    }
+}
+
 /// The waiting callers, by their condition. Dropping this tells them that the node has stopped.
 #[derive(Debug, Default)]
 pub(crate) struct ConditionWaiters {
@@ -81,10 +88,9 @@ impl ConditionWaiters {
         if self.next_check.is_none_or(|at| now < at) {
             return;
         }
-        let is_over =
-            |waiter: &mut ConditionWaiter| waiter.deadline <= now || !waiter.resolver.is_awaited();
+
         self.waiting.retain(|_, waiters| {
-            for waiter in waiters.extract_if(.., is_over) {
+            for waiter in waiters.extract_if(.., |waiter| waiter.is_over(now)) {
                 self.len -= 1;
                 waiter.resolver.resolve(Err(WaitError::TimedOut));
             }

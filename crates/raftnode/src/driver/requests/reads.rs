@@ -91,37 +91,42 @@ impl Reads {
     /// Records the term in which this node leads. Fails the leadership confirmations that were requested in another
     /// term.
     pub(crate) fn note_leadership(&mut self, leads_in: Option<u64>, leader: u64) {
-        if std::mem::replace(&mut self.leads_in, leads_in) == leads_in {
+        if self.leads_in == leads_in {
             return;
         }
-        let over = |(token, waiting): (&u64, &PendingRead)| {
-            (waiting.leads_in.is_some() && waiting.leads_in != leads_in).then_some(*token)
-        };
-        let over: Vec<u64> = self.waiting.iter().filter_map(over).collect();
-        for PendingRead { resolver, .. } in
-            over.iter().filter_map(|token| self.waiting.remove(token))
-        {
-            resolver.resolve(Err(ReadError::NotLeader { leader }));
-        }
+        self.leads_in = leads_in;
+
+        let outdated =
+            self.tokens_where(|waiting| waiting.leads_in.is_some() && waiting.leads_in != leads_in);
+        self.refuse(&outdated, &ReadError::NotLeader { leader });
     }
 
     /// Ends the reads whose deadline has passed, and returns their tokens in ascending order.
     pub(crate) fn expire(&mut self, now: Instant, error: &ReadError) -> Vec<u64> {
-        let late =
-            |(token, waiting): (&u64, &PendingRead)| (waiting.deadline <= now).then_some(*token);
-        let expired: Vec<u64> = self.waiting.iter().filter_map(late).collect();
-        for token in &expired {
-            if let Some(PendingRead { resolver, .. }) = self.waiting.remove(token) {
-                resolver.resolve(Err(error.clone()));
-            }
-        }
+        let expired = self.tokens_where(|waiting| waiting.deadline <= now);
         if expired.is_empty() {
             return expired;
         }
+
+        self.refuse(&expired, error);
         for tokens in self.confirmed.values_mut() {
             tokens.retain(|token| expired.binary_search(token).is_err());
         }
         expired
+    }
+
+    /// The tokens of the waiting reads that match, in ascending order.
+    fn tokens_where(&self, matches: impl Fn(&PendingRead) -> bool) -> Vec<u64> {
+        let matching = self.waiting.iter().filter(|(_, waiting)| matches(waiting));
+        matching.map(|(token, _)| *token).collect()
+    }
+
+    fn refuse(&mut self, tokens: &[u64], error: &ReadError) {
+        for token in tokens {
+            if let Some(PendingRead { resolver, .. }) = self.waiting.remove(token) {
+                resolver.resolve(Err(error.clone()));
+            }
+        }
     }
 
     /// When to check deadlines again.

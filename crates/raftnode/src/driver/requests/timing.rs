@@ -47,10 +47,7 @@ impl Timing {
         let committed = commits.get(covering).map_or(now, |(_, at)| *at);
         drop(commits);
 
-        self.observer.proposal_timed(&ProposalTimes::new(
-            index,
-            committed - proposed,
-            now - proposed,
-        ));
+        let times = ProposalTimes::new(index, committed - proposed, now - proposed);
+        self.observer.proposal_timed(&times);
     }
 }

@@ -244,7 +244,8 @@ impl<R> Waiters<R> {
     /// The same for several proposals of this node. Results for the same [`Results`](super::results::Results) are
     /// delivered together.
     pub(crate) fn answer_all(&self, mut answers: impl Iterator<Item = (ProposalId, Applied<R>)>) {
-        let (mut chunk, mut numbered) = (Vec::new(), Vec::new());
+        let mut chunk = Vec::new();
+        let mut numbered = Vec::new();
         loop {
             chunk.extend(answers.by_ref().take(PER_LOCK).map(|(id, applied)| (id, applied, None)));
             if chunk.is_empty() {
@@ -309,12 +310,10 @@ impl<R> Waiters<R> {
     fn look_ahead(&self, first: ProposalId, most: usize) -> Lookahead {
         let ProposalId { incarnation, sequence, .. } = first;
         let mut table = self.table.lock();
-        let is_awaited = |sequence: &u64| {
-            let pending = table.waiting.get(sequence);
-            pending
-                .is_some_and(|found| found.incarnation == incarnation && found.waiter.is_awaited())
-        };
-        let count = (sequence..u64::MAX).take(most).take_while(is_awaited).count() as u64;
+        let sequences = (sequence..u64::MAX).take(most);
+        let count = sequences
+            .take_while(|sequence| table.is_awaited(incarnation, *sequence))
+            .count() as u64;
         let abandoned = if count == 0 { table.take(first) } else { None };
 
         drop(table);
@@ -353,6 +352,12 @@ impl<R> ProposalTable<R> {
     }
 
     #[inline]
+    fn is_awaited(&self, incarnation: u64, sequence: u64) -> bool {
+        let Some(pending) = self.waiting.get(&sequence) else { return false };
+        pending.incarnation == incarnation && pending.waiter.is_awaited()
+    }
+
+    #[inline]
     fn take(&mut self, id: ProposalId) -> Option<PendingProposal<R>> {
         match self.waiting.entry(id.sequence) {
             Entry::Occupied(found) if found.get().incarnation == id.incarnation => {
@@ -367,7 +372,9 @@ impl<R> ProposalTable<R> {
 
 impl<R: Send + 'static> WaiterTable for Waiters<R> {
     fn refuse(&self, id: ProposalId, error: ProposeError) -> bool {
-        self.take(id).map(|waiter| waiter.refuse(error)).is_some()
+        let Some(waiter) = self.take(id) else { return false };
+        waiter.refuse(error);
+        true
     }
 
     fn members(&self, id: ProposalId, result: Result<Arc<Cluster>, ChangeMembersError>) {
@@ -429,7 +436,8 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
     fn trim(&self) {
         let mut table = self.table.lock();
         if table.waiting.is_empty() {
-            (table.waiting, table.deadlines) = Default::default();
+            table.waiting = HashMap::default();
+            table.deadlines = Deadlines::default();
             self.earliest.store(u64::MAX, Ordering::Relaxed);
         }
     }

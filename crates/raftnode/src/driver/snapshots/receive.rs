@@ -63,7 +63,9 @@ fn store_and_offer(
     content: &mut dyn Read,
 ) -> Result<(), Refusal> {
     let id = snapshot_id(message);
-    let (index, sender) = (id.index, shared.member_label(from));
+    let index = id.index;
+    let sender = shared.member_label(from);
+
     let unaccepted = *shared.received.lock();
     if unaccepted != Some((id, len)) {
         // Snapshot files are purged only when this member makes progress, so they would pile up while its state machine
@@ -114,7 +116,9 @@ fn wait_applied(shared: &NodeState, index: u64, deadline: Instant) -> Result<(),
 
     thread::sleep(OFFER_INTERVAL);
     while Instant::now() < deadline && !shared.inbox.is_closed() {
-        if shared.wait(OFFER_INTERVAL, |it| has_applied_all(it).then_some(())).is_some() {
+        let applied =
+            shared.wait(OFFER_INTERVAL, |published| has_applied_all(published).then_some(()));
+        if applied.is_some() {
             return Ok(());
         }
     }

@@ -67,15 +67,14 @@ impl OutgoingSnapshots {
 
     /// The members whose failed snapshots have to be reported to raft now.
     pub(crate) fn due(&mut self, now: Instant) -> Vec<u64> {
-        let due = self
-            .failed
-            .iter_mut()
-            .filter(|(_, failed)| failed.report_at.is_some_and(|at| at <= now));
-        due.map(|(to, failed)| {
-            failed.report_at = None;
-            *to
-        })
-        .collect()
+        let mut due = Vec::new();
+        for (to, failed) in &mut self.failed {
+            if failed.report_at.is_some_and(|at| at <= now) {
+                failed.report_at = None;
+                due.push(*to);
+            }
+        }
+        due
     }
 
     /// When the next failure has to be reported.
@@ -100,7 +99,8 @@ impl OutgoingSnapshots {
         transport: &dyn Transport,
         message: &Message,
     ) {
-        let (to, name) = (message.to, shared.member_label(message.to));
+        let to = message.to;
+        let name = shared.member_label(to);
         let index = message.get_snapshot().get_metadata().index;
         let term = message.get_snapshot().get_metadata().term;
 
@@ -177,7 +177,9 @@ struct LazyContent {
 impl LazyContent {
     /// Asks the node to replace the damaged snapshot, since each further attempt would fail in the same way (O48).
     fn report_damage(&self, error: &(dyn std::error::Error + 'static)) {
-        let (index, me, error) = (self.id.index, self.shared.own_label(), Chain(error));
+        let index = self.id.index;
+        let me = self.shared.own_label();
+        let error = Chain(error);
         log::error!(
             id:% = Hex(self.shared.id), index, error:%;
             "member {me} cannot read its snapshot of entry {index}, and writes a new one; check its disk: {error}"

@@ -32,56 +32,18 @@ pub(crate) fn write(
     head: SnapshotHead,
     view: Option<Box<dyn SnapshotView>>,
 ) {
-    let (worker, stop, is_urgent) = (Arc::clone(shared), Arc::clone(stop), Arc::clone(is_urgent));
     let own = OwnSnapshot {
         shared: Arc::clone(shared),
         index: head.mark.index,
         is_routine,
         is_abandoned: Arc::default(),
     };
-    let mut view =
+    let view =
         view.map(|view| -> Box<dyn SnapshotView> { Box::new(UntilSuperseded(own.clone(), view)) });
-    let spawned = shared.spawn(JobKind::Snapshot, move || {
-        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            write_snapshot(worker.id, &*worker.snapshots, &head, view.as_mut(), &stop, &is_urgent)
-        }));
-        let is_bare = view.is_none();
-        let fault = view.and_then(|view| view.fault());
-        if fault.is_some() || matches!(outcome, Ok(Ok(_))) {
-            worker.note_snapshot_fault(head.mark.index, fault);
-        }
-        match outcome {
-            Ok(Ok(announcement)) => {
-                worker.counters.bare_heads.add(is_bare.into());
-                worker.counters.snapshots_taken.add(1);
-                let mark = Box::new(head.mark);
-                worker.inbox.control(Control::SnapshotTaken { mark, announcement });
-            }
-            Ok(Err(_)) if stop.load(Ordering::Relaxed) => {} // the log keeps its entries for the next start
-            Ok(Err(_)) if own.is_abandoned.load(Ordering::Relaxed) => {
-                let index = head.mark.index;
-                log::info!(
-                    id:% = Hex(worker.id), index;
-                    "gave up the snapshot of entry {index}, because a newer one arrives from the leader"
-                );
-                worker.inbox.control(Control::SnapshotAbandoned);
-            }
-            Ok(Err(error)) => {
-                // Nothing is lost: the log is not compacted, and the next snapshot may succeed.
-                let (index, error) = (head.mark.index, Chain(&error));
-                log::warn!(
-                    id:% = Hex(worker.id), index, error:%;
-                    "the snapshot of entry {index} could not be written, so the log keeps its entries; another attempt \
-                     follows: {error}"
-                );
-                worker.snapshot_failed();
-            }
-            Err(panic) => {
-                let error = panicked("oarlock-snapshot", &*panic);
-                worker.inbox.control(Control::Failed(error));
-            }
-        }
-    });
+    let stop = Arc::clone(stop);
+    let is_urgent = Arc::clone(is_urgent);
+
+    let spawned = shared.spawn(JobKind::Snapshot, move || own.write(head, view, &stop, &is_urgent));
     if let Err(error) = spawned {
         log::warn!(
             id:% = Hex(shared.id), error:%;
@@ -102,6 +64,58 @@ struct OwnSnapshot {
 }
 
 impl OwnSnapshot {
+    /// Writes the snapshot on this thread, and reports the outcome.
+    fn write(
+        &self,
+        head: SnapshotHead,
+        mut view: Option<Box<dyn SnapshotView>>,
+        stop: &Arc<AtomicBool>,
+        is_urgent: &AtomicBool,
+    ) {
+        let shared = &self.shared;
+        let index = self.index;
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            write_snapshot(shared.id, &*shared.snapshots, &head, view.as_mut(), stop, is_urgent)
+        }));
+
+        let is_bare = view.is_none();
+        let fault = view.and_then(|view| view.fault());
+        if fault.is_some() || matches!(outcome, Ok(Ok(_))) {
+            shared.note_snapshot_fault(index, fault);
+        }
+
+        match outcome {
+            Ok(Ok(announcement)) => {
+                shared.counters.bare_heads.add(is_bare.into());
+                shared.counters.snapshots_taken.add(1);
+                let mark = Box::new(head.mark);
+                shared.inbox.control(Control::SnapshotTaken { mark, announcement });
+            }
+            Ok(Err(_)) if stop.load(Ordering::Relaxed) => {} // the log keeps its entries for the next start
+            Ok(Err(_)) if self.is_abandoned.load(Ordering::Relaxed) => {
+                log::info!(
+                    id:% = Hex(shared.id), index;
+                    "gave up the snapshot of entry {index}, because a newer one arrives from the leader"
+                );
+                shared.inbox.control(Control::SnapshotAbandoned);
+            }
+            Ok(Err(error)) => {
+                // Nothing is lost: the log is not compacted, and the next snapshot may succeed.
+                let error = Chain(&error);
+                log::warn!(
+                    id:% = Hex(shared.id), index, error:%;
+                    "the snapshot of entry {index} could not be written, so the log keeps its entries; another attempt \
+                     follows: {error}"
+                );
+                shared.snapshot_failed();
+            }
+            Err(panic) => {
+                let error = panicked("oarlock-snapshot", &*panic);
+                shared.inbox.control(Control::Failed(error));
+            }
+        }
+    }
+
     /// Whether a newer snapshot is arriving from the leader. This one would then be useless, and a third copy on the
     /// disk.
     fn is_superseded(&self) -> bool {
@@ -139,7 +153,8 @@ impl Write for UntilSuperseded<&mut dyn Write> {
         if self.0.is_superseded() {
             self.0.is_abandoned.store(true, Ordering::Relaxed);
         }
-        self.0.check().and_then(|()| self.1.write_vectored(slices))
+        self.0.check()?;
+        self.1.write_vectored(slices)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -86,6 +86,14 @@ struct OpenQuestions {
     owner: Option<Arc<dyn Fn(Question) + Send + Sync>>,
 }
 
+impl OpenQuestions {
+    /// Whether another question of `len` bytes would exceed a limit. A single one may be larger than [`MAX_BYTES`].
+    fn is_full(&self, len: usize, max_questions: usize) -> bool {
+        let exceeds_bytes = !self.questions.is_empty() && self.bytes + len > MAX_BYTES;
+        self.questions.len() >= max_questions || exceeds_bytes
+    }
+}
+
 impl IncomingQuestions {
     /// Starts the thread that calls the owner.
     pub(crate) fn start(&self, answerer: Answerer) -> std::io::Result<JoinHandle<()>> {
@@ -102,29 +110,8 @@ impl IncomingQuestions {
 
     /// Calls the owner in one job at a time, so that an owner that blocks holds one thread.
     pub(crate) fn start_hosted(&self, answerer: Answerer, runtime: Arc<dyn Runtime>) {
-        // The questions that the job has yet to take; `None` while there is no job.
-        let service = Arc::new((answerer, Mutex::new(None::<VecDeque<Question>>)));
-        self.0.lock().owner = Some(Arc::new(move |question| {
-            let mut waiting = service.1.lock();
-            let has_job = waiting.is_some();
-            waiting.get_or_insert_default().push_back(question);
-            drop(waiting);
-            let own = Arc::clone(&service);
-            let job = move || {
-                let next = || {
-                    let mut waiting = own.1.lock();
-                    waiting.take_if(|waiting| waiting.is_empty());
-                    waiting.as_mut()?.pop_front()
-                };
-                for question in std::iter::from_fn(next) {
-                    ask_owner(&own.0, question);
-                }
-            };
-            if !has_job && runtime.spawn(JobKind::Question, Box::new(job)).is_err() {
-                let refused = service.1.lock().take();
-                drop(refused);
-            }
-        }));
+        let hosted = Arc::new(HostedAnswerer { answerer, runtime, waiting: Mutex::new(None) });
+        self.0.lock().owner = Some(Arc::new(move |question| hosted.submit(question)));
     }
 
     fn forget(&self, from: u64, id: QuestionId) {
@@ -137,6 +124,47 @@ impl IncomingQuestions {
     /// The node has ended: the thread ends when the owner has seen the questions that wait.
     pub(crate) fn close(&self) {
         self.0.lock().owner = None;
+    }
+}
+
+/// The owner of a hosted node, and the queue of its questions.
+struct HostedAnswerer {
+    answerer: Answerer,
+    runtime: Arc<dyn Runtime>,
+    /// The questions that the job has yet to take; `None` while there is no job.
+    waiting: Mutex<Option<VecDeque<Question>>>,
+}
+
+impl HostedAnswerer {
+    /// Queues a question, and starts the job unless it runs.
+    fn submit(self: &Arc<Self>, question: Question) {
+        let mut waiting = self.waiting.lock();
+        let has_job = waiting.is_some();
+        waiting.get_or_insert_default().push_back(question);
+        drop(waiting);
+        if has_job {
+            return;
+        }
+
+        let hosted = Arc::clone(self);
+        let spawned = self.runtime.spawn(JobKind::Question, Box::new(move || hosted.run()));
+        if spawned.is_err() {
+            let refused = self.waiting.lock().take();
+            drop(refused); // without the lock, because each sends its refusal
+        }
+    }
+
+    fn run(&self) {
+        while let Some(question) = self.next_question() {
+            ask_owner(&self.answerer, question);
+        }
+    }
+
+    /// Takes the next question. If there is none, the job counts as ended.
+    fn next_question(&self) -> Option<Question> {
+        let mut waiting = self.waiting.lock();
+        waiting.take_if(|waiting| waiting.is_empty());
+        waiting.as_mut()?.pop_front()
     }
 }
 
@@ -156,30 +184,32 @@ impl NodeState {
         let (leads, is_member) = self.read(|published| {
             (published.vitals.role == Role::Leader, published.cluster.member(from).is_some())
         });
-        let refused = {
-            let mut open = self.answers.0.lock();
-            let OpenQuestions { questions, bytes, owner } = &mut *open;
-            let full = questions.len() >= self.config.max_waiting_proposals
-                || !questions.is_empty() && *bytes + data.len() > MAX_BYTES;
-            match owner {
-                _ if questions.contains_key(&(from, id)) => return, // its answer is still to come
-                _ if !leads => Unanswered::NotLeader,
-                Some(owner)
-                    if is_member && !full && data.len() <= self.config.max_request_bytes =>
-                {
-                    questions.insert((from, id), data.len());
-                    *bytes += data.len();
-                    let reply = Reply { shared: Some(Arc::downgrade(self)), to: from, id };
-                    let owner = Arc::clone(owner);
-                    drop(open); // a question that is dropped is refused, which takes the lock
-                    return owner(Question { from, data, reply });
-                }
-                Some(_) if data.len() > self.config.max_request_bytes => Unanswered::TooLarge,
-                Some(_) if is_member => Unanswered::Busy,
-                _ => Unanswered::ByOwner,
+
+        let mut open = self.answers.0.lock();
+        if open.questions.contains_key(&(from, id)) {
+            return; // its answer is still to come
+        }
+
+        let refusal = match &open.owner {
+            _ if !leads => Unanswered::NotLeader,
+            None => Unanswered::ByOwner,
+            Some(_) if data.len() > self.config.max_request_bytes => Unanswered::TooLarge,
+            Some(_) if !is_member => Unanswered::ByOwner,
+            Some(_) if open.is_full(data.len(), self.config.max_waiting_proposals) => {
+                Unanswered::Busy
+            }
+            Some(owner) => {
+                let owner = Arc::clone(owner);
+                open.questions.insert((from, id), data.len());
+                open.bytes += data.len();
+                drop(open); // a question that is dropped is refused, which takes the lock
+
+                let reply = Reply { shared: Some(Arc::downgrade(self)), to: from, id };
+                return owner(Question { from, data, reply });
             }
         };
-        self.answer(from, id, Err(refused));
+        drop(open);
+        self.answer(from, id, Err(refusal));
     }
 
     fn answer(&self, to: u64, id: QuestionId, mut answer: Result<Bytes, Unanswered>) {

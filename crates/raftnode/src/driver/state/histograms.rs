@@ -26,22 +26,30 @@ pub(crate) struct Histograms {
 
 impl Histograms {
     fn new(labels: &HashMap<String, String>) -> prometheus::Result<Self> {
-        // etcd's buckets: each is twice the one before.
-        let options = |name: &str, help: &str, first, count| {
-            let options = HistogramOpts::new(name, help).const_labels(labels.clone());
-            prometheus::exponential_buckets(first, 2.0, count).map(|it| options.buckets(it))
-        };
         let help = "The time of each write to the log, with its sync.";
-        let syncs = options("etcd_disk_wal_fsync_duration_seconds", help, 0.001, 14)?;
+        let syncs = options(labels, "etcd_disk_wal_fsync_duration_seconds", help, 0.001, 14)?;
 
         let help = "The time until a connected peer answers a probe, which is sent every 5 s.";
-        let round_trips = options("etcd_network_peer_round_trip_time_seconds", help, 0.0001, 16)?;
+        let round_trips =
+            options(labels, "etcd_network_peer_round_trip_time_seconds", help, 0.0001, 16)?;
 
         Ok(Self {
             syncs: Histogram::with_opts(syncs)?,
             round_trips: HistogramVec::new(round_trips, &["To"])?,
         })
     }
+}
+
+/// The options of a histogram with `count` of etcd's buckets: each is twice the one before.
+fn options(
+    labels: &HashMap<String, String>,
+    name: &str,
+    help: &str,
+    first: f64,
+    count: usize,
+) -> prometheus::Result<HistogramOpts> {
+    let buckets = prometheus::exponential_buckets(first, 2.0, count)?;
+    Ok(HistogramOpts::new(name, help).const_labels(labels.clone()).buckets(buckets))
 }
 
 impl NodeState {
@@ -51,18 +59,22 @@ impl NodeState {
         self: &Arc<Self>,
         labels: &HashMap<String, String>,
     ) -> Histograms {
-        let begin = || {
+        let histograms = self.histograms.get_or_init(|| {
             let histograms = Histograms::new(labels).expect("the names and buckets are constants");
             if !self.is_hosted {
-                let (node, seconds) = (Arc::clone(self), histograms.round_trips.clone());
-                let thread = thread::Builder::new().name("oarlock-probe".into());
-                if let Err(error) = thread.spawn(move || node.probe_until_end(&seconds)) {
-                    log::warn!(id:% = Hex(self.id); "no thread can measure the round trips to the peers: {error}");
-                }
+                self.start_probing(histograms.round_trips.clone());
             }
             histograms
-        };
-        self.histograms.get_or_init(begin).clone()
+        });
+        histograms.clone()
+    }
+
+    fn start_probing(self: &Arc<Self>, seconds: HistogramVec) {
+        let node = Arc::clone(self);
+        let thread = thread::Builder::new().name("oarlock-probe".into());
+        if let Err(error) = thread.spawn(move || node.probe_until_end(&seconds)) {
+            log::warn!(id:% = Hex(self.id); "no thread can measure the round trips to the peers: {error}");
+        }
     }
 
     fn probe_until_end(&self, seconds: &HistogramVec) {
@@ -87,14 +99,13 @@ fn probe(transport: &dyn Transport, peers: &BTreeSet<u64>, seconds: &HistogramVe
     thread::scope(|scope| {
         for &id in peers.iter().filter(|id| transport.active_since(**id).is_some()) {
             let series = seconds.with_label_values(&[format!("{id:x}")]);
-            let measure = move || {
-                transport
-                    .round_trip(id, PROBE_TIMEOUT)
-                    .inspect(|it| series.observe(it.as_secs_f64()))
-            };
+            let thread = thread::Builder::new().name("oarlock-probe".into());
             // Without a thread, the peer waits for the next round.
-            let _ =
-                thread::Builder::new().name("oarlock-probe".into()).spawn_scoped(scope, measure);
+            let _ = thread.spawn_scoped(scope, move || {
+                if let Some(took) = transport.round_trip(id, PROBE_TIMEOUT) {
+                    series.observe(took.as_secs_f64());
+                }
+            });
         }
     });
 }

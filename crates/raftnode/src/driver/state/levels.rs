@@ -12,10 +12,11 @@ impl NodeState {
     /// The levels, and the members that block a level upgrade.
     pub(crate) fn level_status(&self) -> LevelStatus {
         let mut status = LevelStatus::default();
-        (status.now, status.in_log, status.reads) = {
-            let gate = self.gate.lock();
-            (gate.rises().applied(), gate.rises().in_log(), gate.own())
-        };
+        let gate = self.gate.lock();
+        status.now = gate.rises().applied();
+        status.in_log = gate.rises().in_log();
+        status.reads = gate.own();
+        drop(gate);
 
         if !status.now.covers(status.reads) {
             status.held_back_by = self.held_back_by(status.reads);
@@ -28,9 +29,11 @@ impl NodeState {
         let cluster = self.cluster();
         let mut members: BTreeSet<u64> = cluster.members().map(|member| member.id).collect();
         let connected = self.connected(&members);
-        let is_present = |id| id == self.id || connected.contains(&id);
-        let absent =
-            self.read(|it| absent_founders(&self.config, &cluster, &it.births, is_present));
+        let absent = self.read(|published| {
+            absent_founders(&self.config, &cluster, &published.births, |id| {
+                id == self.id || connected.contains(&id)
+            })
+        });
 
         let gate = self.gate.lock();
         members

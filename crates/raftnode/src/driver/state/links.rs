@@ -45,6 +45,15 @@ struct LastRefusal {
     last: Instant,
 }
 
+impl LastRefusal {
+    fn status(&self, now: Instant) -> RefusalStatus {
+        let first_ms = millis_between(self.first, now);
+        let last_ms = millis_between(self.last, now);
+        let reason = self.refusal.to_string();
+        RefusalStatus::new(self.by_peer, self.refusal.label(), reason, first_ms, last_ms)
+    }
+}
+
 impl Links {
     fn with<T>(&self, peer: u64, change: impl FnOnce(&mut Link) -> T) -> Option<T> {
         let mut links = self.0.lock();
@@ -106,25 +115,28 @@ impl Links {
         transport: &dyn Transport,
         now: Instant,
     ) -> Vec<LinkStatus> {
-        let millis = |since: Instant| {
-            let past = now.saturating_duration_since(since);
-            u64::try_from(past.as_millis()).unwrap_or(u64::MAX)
-        };
         let links = self.0.lock();
         let known = known.map(|id| {
-            let (active, link) = (transport.active_since(id), links.get(&id));
+            let active = transport.active_since(id);
+            let link = links.get(&id);
+
             // A later connection has ended the reason for the refusal.
             let refused = link
                 .and_then(|link| link.refused.as_deref())
                 .filter(|refused| active.is_none_or(|since| since <= refused.last));
-            let refused = refused.map(|LastRefusal { by_peer, refusal, first, last }| {
-                let (kind, reason) = (refusal.label(), refusal.to_string());
-                RefusalStatus::new(*by_peer, kind, reason, millis(*first), millis(*last))
-            });
-            LinkStatus::new(id, active.map(millis), refused, link.map_or(0, |link| link.max_frame))
+            let refused = refused.map(|refused| refused.status(now));
+
+            let connected_ms = active.map(|since| millis_between(since, now));
+            let max_frame = link.map_or(0, |link| link.max_frame);
+            LinkStatus::new(id, connected_ms, refused, max_frame)
         });
         known.collect()
     }
+}
+
+fn millis_between(earlier: Instant, later: Instant) -> u64 {
+    let elapsed = later.saturating_duration_since(earlier);
+    u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl NodeState {

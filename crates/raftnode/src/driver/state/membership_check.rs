@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use bytes::Bytes;
+use oarlock_admission::network::answer_timeout;
+use oarlock_admission::{Survey, ask_all, markers, warn_of_other_backup};
 use oarlock_core::StartError;
 use oarlock_core::bootstrap::{
     Place, Recovered, RunningMember, Unwelcome, check_max_learners, check_welcome,
@@ -24,8 +26,6 @@ use parking_lot::Mutex;
 
 use super::NodeState;
 use crate::driver::inbox::input::Control;
-use oarlock_admission::network::answer_timeout;
-use oarlock_admission::{Survey, ask_all, markers, warn_of_other_backup};
 
 /// The pause between two rounds of questions, at first and at most.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
@@ -79,16 +79,17 @@ impl NodeState {
             requests.unlisted =
                 Some(Member { id: peer.id, peer_urls: peer.urls.clone(), ..Member::default() });
         }
-        if !requests.is_running && self.transport.get().is_some() {
-            let shared = Arc::clone(self);
-            let run = move || {
-                if let Some(check) = &shared.membership_check {
-                    check.run(&shared);
-                }
-            };
-            thread::Builder::new().name("oarlock-welcome".into()).spawn(run)?;
-            requests.is_running = true;
+
+        if requests.is_running || self.transport.get().is_none() {
+            return Ok(());
         }
+        let shared = Arc::clone(self);
+        thread::Builder::new().name("oarlock-welcome".into()).spawn(move || {
+            if let Some(check) = &shared.membership_check {
+                check.run(&shared);
+            }
+        })?;
+        requests.is_running = true;
         Ok(())
     }
 }
@@ -115,25 +116,21 @@ impl MembershipCheck {
     /// Asks until the members that answer have no objection, or the node has ended.
     fn run(&self, shared: &NodeState) {
         // Wait for the replay of the log. Until it ends, this member would judge by an outdated member list.
-        shared.wait(Duration::MAX, |it| {
-            (it.vitals.applied >= self.commit || it.end.is_some()).then_some(())
+        shared.wait(Duration::MAX, |published| {
+            (published.vitals.applied >= self.commit || published.end.is_some()).then_some(())
         });
-        let ((mut pause, longest), mut objectors) = (RETRY_PAUSES, BTreeSet::new());
-        while shared.read(|it| it.end.is_none()) && !self.is_unsupported.load(Ordering::Relaxed) {
+
+        let (mut pause, longest) = RETRY_PAUSES;
+        let mut objectors = BTreeSet::new();
+        while shared.read(|published| published.end.is_none())
+            && !self.is_unsupported.load(Ordering::Relaxed)
+        {
             let running = Requests { is_running: true, ..Requests::default() };
             let Requests { unlisted, .. } = std::mem::replace(&mut *self.requests.lock(), running);
             let checked = unlisted.map_or(Ok(()), |peer| self.check_dialler(shared, peer));
             let is_final = match checked.and_then(|()| self.check(shared, &mut objectors)) {
                 Ok(is_final) => is_final,
-                Err(reason) => {
-                    if let Some(dir) = &self.dir {
-                        log::warn!(
-                            "the other members do not accept the data directory {}",
-                            dir.display()
-                        );
-                    }
-                    return shared.inbox.control(Control::Unwelcome(reason));
-                }
+                Err(reason) => return self.report_unwelcome(shared, reason),
             };
 
             let mut requests = self.requests.lock();
@@ -144,15 +141,25 @@ impl MembershipCheck {
             drop(requests);
 
             shared.pause_unless_ended(pause);
-            pause = if is_final { pause } else { longest.min(2 * pause) };
+            if !is_final {
+                pause = longest.min(2 * pause);
+            }
         }
+    }
+
+    fn report_unwelcome(&self, shared: &NodeState, reason: Unwelcome) {
+        if let Some(dir) = &self.dir {
+            log::warn!("the other members do not accept the data directory {}", dir.display());
+        }
+        shared.inbox.control(Control::Unwelcome(reason));
     }
 
     fn own(&self, shared: &NodeState) -> RunningMember {
         // A cluster that has had a leader in this run does not yield to another one when one of its members restarts.
         let has_had_leader = shared.counters.stats().leader_changes > 0;
-        shared.read(|it| {
-            self.booted.updated(it.report(), it.history, has_had_leader || it.vitals.leader != 0)
+        shared.read(|published| {
+            let has_had_leader = has_had_leader || published.vitals.leader != 0;
+            self.booted.updated(published.report(), published.history, has_had_leader)
         })
     }
 
@@ -163,8 +170,8 @@ impl MembershipCheck {
         let answers = ask_all(members, |member| {
             let urls = shared.url_overrides.urls_to_dial(member);
             let answer = transport.query(member.id, &urls, QUERY_MEMBERS, Bytes::new(), timeout);
-            self.is_unsupported
-                .fetch_or(matches!(answer, Err(QueryError::Unsupported)), Ordering::Relaxed);
+            let is_unsupported = matches!(answer, Err(QueryError::Unsupported));
+            self.is_unsupported.fetch_or(is_unsupported, Ordering::Relaxed);
             answer
         });
 
@@ -177,43 +184,35 @@ impl MembershipCheck {
 
     /// Asks once, and returns whether the result is final. `objectors` are those of the last round.
     fn check(&self, shared: &NodeState, objectors: &mut BTreeSet<u64>) -> Result<bool, Unwelcome> {
-        let (id, cluster) = (shared.id, shared.cluster());
+        let id = shared.id;
+        let cluster = shared.cluster();
         let listed = cluster.member(id);
-        let mut others =
-            listed.map_or_else(|| self.contacts.clone(), |_| cluster.members().cloned().collect());
+        let mut others = match listed {
+            Some(_) => cluster.members().cloned().collect(),
+            None => self.contacts.clone(),
+        };
         others.retain(|member| member.id != id && !is_configured(shared, &member.peer_urls));
         let mut answers = self.ask(shared, &others);
 
-        if self.compares_backups.load(Ordering::Relaxed)
-            && warn_of_other_backup(id, &cluster, answers.values())
-        {
-            self.compares_backups.store(false, Ordering::Relaxed);
+        if self.compares_backups.load(Ordering::Relaxed) {
+            let has_warned = warn_of_other_backup(id, &cluster, answers.values());
+            if has_warned {
+                self.compares_backups.store(false, Ordering::Relaxed);
+            }
         }
 
         let objecting = match self.own(shared).check(&answers) {
-            // The addresses may be outdated. A member's present cluster dials it within the founding delay.
             Err(
                 Unwelcome::Strangers { .. }
                 | Unwelcome::OtherHistory { .. }
                 | Unwelcome::AlreadyBootstrapped { .. },
-            ) if self.booted.has_published()
-                && (self.started.elapsed() < Survey::FOUNDING_DELAY
-                    || self.has_unlisted_fellow.load(Ordering::Relaxed)) =>
-            {
-                return Ok(false);
-            }
+            ) if self.may_have_outdated_addresses() => return Ok(false),
             checked => checked?,
         };
 
         let earlier = std::mem::replace(objectors, objecting);
         for peer in objectors.difference(&earlier) {
-            log::warn!(
-                "the data directory at the address of member {} is of another cluster or history than this member's, \
-                 which goes on. Keep both directories, because either may hold the only copy of acknowledged writes. \
-                 The member whose data is not wanted needs its own directory back, or has to be replaced; while a \
-                 cluster is restored or moved, go on with the others",
-                shared.member_label(*peer)
-            );
+            warn_of_objector(shared, *peer);
         }
 
         answers.retain(|peer, known| !objectors.contains(peer) && !known.is_removed(id));
@@ -236,6 +235,16 @@ impl MembershipCheck {
         Ok(is_answered && place.is_ok() && objectors.is_empty())
     }
 
+    /// Whether the members that were asked may not be this member's present ones. Its present cluster dials it within
+    /// the founding delay.
+    fn may_have_outdated_addresses(&self) -> bool {
+        if !self.booted.has_published() {
+            return false;
+        }
+        self.started.elapsed() < Survey::FOUNDING_DELAY
+            || self.has_unlisted_fellow.load(Ordering::Relaxed)
+    }
+
     /// Asks a peer that has dialled this member, and then that peer's members. A sole voter that has lost its
     /// directory (M9), or runs on an old copy of it (M20), has nobody else to ask.
     fn check_dialler(&self, shared: &NodeState, peer: Member) -> Result<(), Unwelcome> {
@@ -245,8 +254,8 @@ impl MembershipCheck {
             return Ok(());
         }
 
-        let others: Vec<_> =
-            theirs.members().filter(|it| it.id != shared.id).take(MAX_UNLISTED).cloned().collect();
+        let others = theirs.members().filter(|member| member.id != shared.id);
+        let others: Vec<_> = others.take(MAX_UNLISTED).cloned().collect();
         let answers = self.ask(shared, &others);
         self.own(shared).check_duplicate(&answers).inspect_err(|_| self.mark_duplicate())
     }
@@ -263,10 +272,20 @@ impl MembershipCheck {
     }
 }
 
+fn warn_of_objector(shared: &NodeState, peer: u64) {
+    log::warn!(
+        "the data directory at the address of member {} is of another cluster or history than this member's, \
+         which goes on. Keep both directories, because either may hold the only copy of acknowledged writes. \
+         The member whose data is not wanted needs its own directory back, or has to be replaced; while a \
+         cluster is restored or moved, go on with the others",
+        shared.member_label(peer)
+    );
+}
+
 /// Whether an answer is final. A member that has just started and still applies its log knows only some members.
 fn is_whole(known: &Cluster, id: u64, others: &[Member]) -> bool {
-    let knows = |id| known.member(id).is_some() || known.is_removed(id);
-    others.iter().all(|member| knows(member.id)) && knows(id)
+    let mut ids = others.iter().map(|member| member.id).chain([id]);
+    ids.all(|id| known.member(id).is_some() || known.is_removed(id))
 }
 
 fn is_configured(shared: &NodeState, urls: &[String]) -> bool {
@@ -277,11 +296,16 @@ fn is_configured(shared: &NodeState, urls: &[String]) -> bool {
 fn check_url_overrides(shared: &NodeState, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
     for known in answers.iter().flatten() {
         let Some(own) = known.member(shared.id) else { continue };
-        if !is_configured(shared, &shared.url_overrides.urls_to_dial(own))
-            && let Some(other) =
-                known.members().find(|it| is_configured(shared, &shared.url_overrides.new_urls(it)))
-        {
-            let (own, other) = (Box::new(own.clone()), Box::new(other.clone()));
+        if is_configured(shared, &shared.url_overrides.urls_to_dial(own)) {
+            continue;
+        }
+
+        let moved_here = known
+            .members()
+            .find(|member| is_configured(shared, &shared.url_overrides.new_urls(member)));
+        if let Some(other) = moved_here {
+            let own = Box::new(own.clone());
+            let other = Box::new(other.clone());
             return Err(Unwelcome::NotItsPlace { own, other });
         }
     }

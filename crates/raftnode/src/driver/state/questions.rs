@@ -80,6 +80,18 @@ struct LastAttempt {
 }
 
 impl QuestionTable {
+    /// Whether another question of `len` bytes may wait, if at most `max` questions may.
+    fn check_room(&self, len: usize, max: usize) -> Result<(), AskError> {
+        if self.closed {
+            return Err(AskError::Stopped);
+        }
+        let exceeds_bytes = !self.waiting.is_empty() && self.bytes + len > MAX_BYTES;
+        if self.waiting.len() >= max || exceeds_bytes {
+            return Err(AskError::Busy(Busy::Requests));
+        }
+        Ok(())
+    }
+
     fn take(&mut self, sequence: u64, now: Instant) -> Option<PendingQuestion> {
         let waiting = self.waiting.remove(&sequence)?;
         self.bytes -= waiting.data.len();
@@ -90,16 +102,20 @@ impl QuestionTable {
     /// Removes the questions whose deadline has passed, or whose caller has gone. Returns them with the
     /// reason.
     fn expire(&mut self, now: Instant, leader: u64) -> Vec<(PendingQuestion, AskError)> {
-        let over = |(sequence, waiting): (&u64, &PendingQuestion)| {
-            (waiting.deadline <= now || !waiting.resolver.is_awaited()).then_some(*sequence)
-        };
-        let over: Vec<u64> = self.waiting.iter().filter_map(over).collect();
-        let over = over.into_iter().filter_map(|sequence| self.take(sequence, now));
-        over.map(|waiting| {
-            let asked = waiting.sent.is_some() || leader != 0;
-            (waiting, if asked { AskError::TimedOut } else { AskError::NoLeader })
-        })
-        .collect()
+        let over = self
+            .waiting
+            .iter()
+            .filter(|(_, waiting)| waiting.deadline <= now || !waiting.resolver.is_awaited());
+        let sequences: Vec<u64> = over.map(|(sequence, _)| *sequence).collect();
+
+        let mut expired = Vec::new();
+        for sequence in sequences {
+            let Some(waiting) = self.take(sequence, now) else { continue };
+            let was_asked = waiting.sent.is_some() || leader != 0;
+            let error = if was_asked { AskError::TimedOut } else { AskError::NoLeader };
+            expired.push((waiting, error));
+        }
+        expired
     }
 
     /// Starts afresh with a new leader or term. After a reconnection, schedules one more copy of each question.
@@ -128,7 +144,9 @@ impl QuestionTable {
         if let Some(shared) = link.and_then(|link| link.backoff.min_timeout(now)) {
             self.raise_timeout(shared);
         }
-        let (mut due, mut has_timed_out) = (Vec::new(), false);
+
+        let mut due = Vec::new();
+        let mut has_timed_out = false;
         for (sequence, waiting) in &mut self.waiting {
             if let Some(sent) = waiting.sent {
                 if now < sent.repeat_at.unwrap_or(sent.at + self.timeout.get()) {
@@ -218,28 +236,22 @@ impl OutgoingQuestions {
         max: usize,
         resolver: Resolver<Bytes, AskError>,
     ) {
-        let refused = {
-            let mut table = self.table.lock();
-            let full = table.waiting.len() >= max
-                || !table.waiting.is_empty() && table.bytes + data.len() > MAX_BYTES;
-            if table.closed {
-                AskError::Stopped
-            } else if full {
-                AskError::Busy(Busy::Requests)
-            } else {
-                if let Some(ended) = table.last_ended.filter(|_| table.waiting.is_empty()) {
-                    table.timeout.note_idle(now.saturating_duration_since(ended));
-                }
-                table.last += 1;
-                let sequence = table.last;
-                table.bytes += data.len();
-                let waiting = PendingQuestion { data, resolver, deadline, sent: None };
-                table.waiting.insert(sequence, waiting);
-                self.any.store(true, Ordering::Relaxed);
-                return;
-            }
-        };
-        resolver.resolve(Err(refused));
+        let mut table = self.table.lock();
+        if let Err(error) = table.check_room(data.len(), max) {
+            drop(table);
+            return resolver.resolve(Err(error));
+        }
+
+        if let Some(ended) = table.last_ended.filter(|_| table.waiting.is_empty()) {
+            table.timeout.note_idle(now.saturating_duration_since(ended));
+        }
+
+        table.last += 1;
+        let sequence = table.last;
+        table.bytes += data.len();
+        let waiting = PendingQuestion { data, resolver, deadline, sent: None };
+        table.waiting.insert(sequence, waiting);
+        self.any.store(true, Ordering::Relaxed);
     }
 
     /// Refuses the questions that wait, and all later ones.
@@ -308,7 +320,7 @@ impl NodeState {
         let link = self.runtime.question_link(leader);
         let route = Route { leader, term, connections: self.connections(leader) };
 
-        let (mut over, due) = {
+        let (over, due) = {
             let mut table = self.questions.table.lock();
             let mut over = table.expire(now, leader);
             let due = match reads {
@@ -325,7 +337,7 @@ impl NodeState {
             (over, due)
         };
 
-        for (PendingQuestion { resolver, .. }, error) in over.drain(..) {
+        for (PendingQuestion { resolver, .. }, error) in over {
             resolver.resolve(Err(error));
         }
 
@@ -348,18 +360,24 @@ impl NodeState {
 
     /// Sends a question or an answer, on the message lane if the allowance covers it (O55).
     pub(crate) fn send_frame(&self, frame: Result<oarlock_transport::Envelope, wire::WireError>) {
-        match (frame, self.transport.get()) {
-            (Ok(mut envelope), Some(transport)) => {
-                let (to, len) = (envelope.to, envelope.content_len());
-                envelope.lane = match self.runtime.question_link(to) {
-                    Some(link) => link.allowance.take_lane(len),
-                    None => self.links.take_lane(to, len),
-                };
-                transport.send(vec![envelope]);
+        let mut envelope = match frame {
+            Ok(envelope) => envelope,
+            Err(error) => {
+                log::error!("a question or an answer cannot be sent: {error}");
+                return;
             }
-            (Ok(_), None) => {} // the node is still starting: as if the network had lost it
-            (Err(error), _) => log::error!("a question or an answer cannot be sent: {error}"),
-        }
+        };
+        let Some(transport) = self.transport.get() else {
+            return; // the node is still starting: as if the network had lost it
+        };
+
+        let to = envelope.to;
+        let len = envelope.content_len();
+        envelope.lane = match self.runtime.question_link(to) {
+            Some(link) => link.allowance.take_lane(len),
+            None => self.links.take_lane(to, len),
+        };
+        transport.send(vec![envelope]);
     }
 }
 

@@ -20,10 +20,9 @@ pub(crate) struct SharedApply {
 impl SharedApply {
     /// Runs the apply loop on this thread, and lets the node's loop run it too, until `turn` returns `false`.
     pub(crate) fn serve(shared: &NodeState, turn: ApplyTurn) {
-        let (turn, is_due) = (Mutex::new(Some(turn)), Mutex::new(true));
-        let this = shared
-            .shared_apply
-            .get_or_init(|| Box::new(Self { turn, is_due, due: Condvar::new() }));
+        let apply =
+            Self { turn: Mutex::new(Some(turn)), is_due: Mutex::new(true), due: Condvar::new() };
+        let this = shared.shared_apply.get_or_init(|| Box::new(apply));
 
         loop {
             let mut is_due = this.is_due.lock();
@@ -32,8 +31,10 @@ impl SharedApply {
             *is_due = false;
             drop(is_due);
 
-            if !turn.as_mut().is_some_and(|turn| turn()) {
-                return *turn = None;
+            let continues = turn.as_mut().is_some_and(|turn| turn());
+            if !continues {
+                *turn = None;
+                return;
             }
         }
     }

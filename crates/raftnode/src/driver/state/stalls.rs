@@ -32,7 +32,8 @@ impl InlineWrite {
     pub(crate) fn begins(&self) {
         let mut state = self.state.lock();
         state.since = Some(Instant::now());
-        if std::mem::take(&mut state.asleep) {
+        if state.asleep {
+            state.asleep = false;
             self.wake.notify_one();
         }
     }
@@ -40,7 +41,8 @@ impl InlineWrite {
     pub(crate) fn ended(&self) {
         let mut state = self.state.lock();
         state.since = None;
-        if self.stalled.swap(false, Ordering::Relaxed) {
+        let was_stalled = self.stalled.swap(false, Ordering::Relaxed);
+        if was_stalled {
             self.wake.notify_one();
         }
     }
@@ -63,13 +65,16 @@ impl InlineWrite {
         while !state.over {
             match state.since {
                 Some(since) if self.is_stalled() || since.elapsed() > timeout => {
-                    if !self.stalled.swap(true, Ordering::Relaxed) {
+                    let was_reported = self.stalled.swap(true, Ordering::Relaxed);
+                    if !was_reported {
                         return true;
                     }
                     self.wake.wait(&mut state); // until it ends
                 }
                 // Sleep until this write would count as stalled. Usually it ends earlier, and another one begins.
-                Some(since) => drop(self.wake.wait_until(&mut state, since + timeout)),
+                Some(since) => {
+                    self.wake.wait_until(&mut state, since + timeout);
+                }
                 None => {
                     state.asleep = true;
                     self.wake.wait(&mut state);

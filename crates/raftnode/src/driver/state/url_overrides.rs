@@ -18,7 +18,7 @@ impl Default for UrlOverrides {
 
 impl std::fmt::Debug for UrlOverrides {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Moves").finish_non_exhaustive()
+        f.debug_struct("UrlOverrides").finish_non_exhaustive()
     }
 }
 

@@ -25,21 +25,23 @@ impl Drop for Watcher {
 impl NodeState {
     /// Starts a thread that watches the node thread's writes, unless time passes only by ticks.
     pub(crate) fn watch_inline_writes(self: &Arc<Self>) -> io::Result<Watcher> {
-        let (shared, timeout) = (Arc::clone(self), self.config.election_timeout());
+        let timeout = self.config.election_timeout();
         if !timeout.is_zero() {
-            thread::Builder::new().name("oarlock-watch".into()).spawn(move || {
-                while shared.inline_write.wait_for_stall(timeout) {
-                    let told = catch_unwind(AssertUnwindSafe(|| {
-                        shared.report_stall(Stalled::Disk, timeout);
-                    }));
-                    if let Err(panic) = told {
-                        let error = panicked("oarlock-watch", &*panic); // a panic of the observer
-                        shared.inbox.control(Control::Failed(error));
-                    }
-                }
-            })?;
+            let shared = Arc::clone(self);
+            let thread = thread::Builder::new().name("oarlock-watch".into());
+            thread.spawn(move || shared.report_inline_stalls(timeout))?;
         }
         Ok(Watcher(Arc::clone(self)))
+    }
+
+    fn report_inline_stalls(&self, timeout: Duration) {
+        while self.inline_write.wait_for_stall(timeout) {
+            let told = catch_unwind(AssertUnwindSafe(|| self.report_stall(Stalled::Disk, timeout)));
+            if let Err(panic) = told {
+                let error = panicked("oarlock-watch", &*panic); // a panic of the observer
+                self.inbox.control(Control::Failed(error));
+            }
+        }
     }
 
     /// Runs the restore with which a node starts, and watches it. Like later restores, it runs on a thread of the node:
@@ -55,13 +57,11 @@ impl NodeState {
         let timeout = self.config.election_timeout();
         thread::scope(|scope| {
             let (done, restored) = channel::<()>();
-            let restoring = thread::Builder::new().name("oarlock-restore".into()).spawn_scoped(
-                scope,
-                move || {
-                    let _done = done;
-                    restore()
-                },
-            )?;
+            let thread = thread::Builder::new().name("oarlock-restore".into());
+            let restoring = thread.spawn_scoped(scope, move || {
+                let _done = done;
+                restore()
+            })?;
 
             if !timeout.is_zero()
                 && restored.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout)
@@ -76,7 +76,8 @@ impl NodeState {
     /// A large state takes long to restore, so this is no warning. It counts as a stall, since nothing is applied.
     pub(crate) fn report_long_restore(&self, timeout: Duration) {
         self.counters.apply_stalls.add(1);
-        let (id, me) = (Hex(self.id), self.own_label());
+        let id = Hex(self.id);
+        let me = self.own_label();
         log::info!(id:%, timeout:?; "member {me} is still restoring a snapshot after {timeout:?}");
         self.observer.stalled(Stalled::Apply);
     }
@@ -89,7 +90,8 @@ impl NodeState {
         };
         stalls.add(1);
 
-        let (id, me) = (Hex(self.id), self.own_label());
+        let id = Hex(self.id);
+        let me = self.own_label();
         log::warn!(
             id:%, what:?, timeout:?;
             "{who} of member {me} has made no progress for {timeout:?}, an election timeout"

@@ -12,6 +12,9 @@ use crate::driver::state::histograms::Histograms;
 
 const VALID: &str = "the names of metrics and labels are constants";
 
+/// A counter with a series for each peer: its name, its help text, the label for the peer's id, and its value.
+type PeerCounter = (&'static str, &'static str, &'static str, fn(&PeerStats) -> u64);
+
 /// The values of a node at one time.
 #[derive(Default)]
 pub(super) struct Reading {
@@ -175,31 +178,7 @@ impl<'a> Page<'a> {
 
     /// Adds the metrics of a transport.
     pub fn network(&mut self, stats: &oarlock_transport::Stats) {
-        let mut by_peer = |name: &str, help: &str, label: &str, count: fn(&PeerStats) -> u64| {
-            let counts = stats.peers.iter().map(|(id, peer)| (hex(*id), count(peer)));
-            self.counters(name, help, [label], counts);
-        };
-        let help = "Bytes sent to peers.";
-        by_peer("etcd_network_peer_sent_bytes_total", help, "To", |it| it.sent_bytes);
-        let help = "Bytes received from peers.";
-        by_peer("etcd_network_peer_received_bytes_total", help, "From", |it| it.received_bytes);
-        by_peer("etcd_network_peer_sent_failures_total", "Messages dropped.", "To", |it| {
-            it.dropped
-        });
-        let help = "Times that a peer refused this member; the node's status says why.";
-        by_peer("oarlock_network_peer_refused_total", help, "By", |it| {
-            it.refused_us.values().sum()
-        });
-        let help = "Messages that a peer's frames, or ours, cannot hold: give all members the same limits.";
-        by_peer("oarlock_network_peer_too_large_total", help, "To", |it| it.too_large);
-        let help = "Snapshots that peers accepted.";
-        by_peer("etcd_network_snapshot_send_success", help, "To", |it| it.snapshots_sent);
-        let help = "Snapshots that did not arrive.";
-        by_peer("etcd_network_snapshot_send_failures", help, "To", |it| it.snapshots_failed);
-        let help = "Snapshots accepted.";
-        by_peer("etcd_network_snapshot_receive_success", help, "From", |it| it.snapshots_received);
-        let help = "Snapshots refused, or not completed.";
-        by_peer("etcd_network_snapshot_receive_failures", help, "From", |it| it.snapshots_refused);
+        self.peer_counters(stats);
 
         self.gauges(
             "etcd_network_snapshot_send_inflights_total",
@@ -220,6 +199,61 @@ impl<'a> Page<'a> {
         ] {
             let counts = counts.iter().map(|(kind, count)| ([(*kind).to_owned()], *count));
             self.counters(&format!("oarlock_network_{name}_total"), help, [label], counts);
+        }
+    }
+
+    fn peer_counters(&mut self, stats: &oarlock_transport::Stats) {
+        let counters: [PeerCounter; _] = [
+            ("etcd_network_peer_sent_bytes_total", "Bytes sent to peers.", "To", |peer| {
+                peer.sent_bytes
+            }),
+            (
+                "etcd_network_peer_received_bytes_total",
+                "Bytes received from peers.",
+                "From",
+                |peer| peer.received_bytes,
+            ),
+            ("etcd_network_peer_sent_failures_total", "Messages dropped.", "To", |peer| {
+                peer.dropped
+            }),
+            (
+                "oarlock_network_peer_refused_total",
+                "Times that a peer refused this member; the node's status says why.",
+                "By",
+                |peer| peer.refused_us.values().sum(),
+            ),
+            (
+                "oarlock_network_peer_too_large_total",
+                "Messages that a peer's frames, or ours, cannot hold: give all members the same limits.",
+                "To",
+                |peer| peer.too_large,
+            ),
+            (
+                "etcd_network_snapshot_send_success",
+                "Snapshots that peers accepted.",
+                "To",
+                |peer| peer.snapshots_sent,
+            ),
+            (
+                "etcd_network_snapshot_send_failures",
+                "Snapshots that did not arrive.",
+                "To",
+                |peer| peer.snapshots_failed,
+            ),
+            ("etcd_network_snapshot_receive_success", "Snapshots accepted.", "From", |peer| {
+                peer.snapshots_received
+            }),
+            (
+                "etcd_network_snapshot_receive_failures",
+                "Snapshots refused, or not completed.",
+                "From",
+                |peer| peer.snapshots_refused,
+            ),
+        ];
+
+        for (name, help, label, count) in counters {
+            let counts = stats.peers.iter().map(|(id, peer)| (hex(*id), count(peer)));
+            self.counters(name, help, [label], counts);
         }
     }
 
