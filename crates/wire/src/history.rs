@@ -29,7 +29,9 @@ pub fn entry_data(to: Levels, id: u64) -> Bytes {
 /// The history that an entry begins, if it does.
 #[must_use]
 pub fn begun_by(entry: &Entry) -> Option<History> {
-    Rises::of(entry).filter(|to| to.library >= HISTORY)?;
+    if Rises::of(entry)?.library < HISTORY {
+        return None;
+    }
     let EntryField { id } = EntryField::decode(entry.data.get(1..)?).ok()?;
     (id != 0).then(|| History::new(id, entry.index))
 }
@@ -37,7 +39,10 @@ pub fn begun_by(entry: &Entry) -> Option<History> {
 /// The member and the data directory id that an entry publishes, if it does.
 #[must_use]
 pub fn birth_in(entry: &Entry) -> Option<(u64, u64)> {
-    match is_attributes(entry).then(|| Payload::of(entry))? {
+    if !is_attributes(entry) {
+        return None;
+    }
+    match Payload::of(entry) {
         Ok(Payload::Attributes {
             update: AttributeUpdate::Publish { member, birth: birth @ 1.., .. },
             ..
@@ -70,7 +75,11 @@ pub fn stamp(message: &mut Message, history: Option<History>) {
 
 /// Removes the sender's history from a message, before raft-rs sees that. Its index is 0 unless it is a request.
 pub fn take(message: &mut Message) -> Option<History> {
-    let id = Some(history_id(message)).filter(|id| *id != 0)?;
+    let id = history_id(message);
+    if id == 0 {
+        return None;
+    }
+
     let index = if is_request(message) { message.reject_hint } else { 0 };
     stamp(message, None);
     Some(History::new(id, index))

@@ -18,7 +18,7 @@ use oarlock_logstore::{SnapshotId, SnapshotMark, convert};
 use oarlock_membership::{Cluster, DEFAULT_MAX_LEARNERS, Levels, record};
 use prost::Message;
 
-use crate::proposal::{LogSummary, Window, WindowError};
+use crate::proposal::{LogSummary, Window};
 use crate::{levels, peer};
 
 const MAGIC: [u8; 8] = *b"OARSNAP1";
@@ -108,6 +108,28 @@ struct HeadRecord {
     summary: Option<LogSummary>,
 }
 
+impl HeadRecord {
+    /// The levels of the snapshot, if this version reads them and the record's format.
+    fn checked_levels(&self) -> Result<Levels, SnapshotHeadError> {
+        let version = self.version;
+        if version != VERSION_1 && version != VERSION_2 {
+            return Err(SnapshotHeadError::Version(version));
+        }
+
+        let levels = Levels { library: self.library_level, machine: self.machine_level };
+        if (version == VERSION_2) != (levels.library > 0) {
+            return Err(inconsistent(format!("version {version} at level {levels}")));
+        }
+        if levels.library > levels::LIBRARY {
+            return Err(SnapshotHeadError::Level {
+                needed: levels.library,
+                reads: levels::LIBRARY,
+            });
+        }
+        Ok(levels)
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Message)]
 struct Birth {
     #[prost(fixed64, tag = "1")]
@@ -162,48 +184,29 @@ impl SnapshotHead {
     /// # Errors
     /// The bytes are not the result of [`encode`](Self::encode), or contradict themselves.
     pub fn decode(bytes: Bytes) -> Result<Self, SnapshotHeadError> {
-        let malformed = |error: prost::DecodeError| SnapshotHeadError::Malformed(error.to_string());
         if bytes.len() > Self::MAX {
             return Err(SnapshotHeadError::TooLarge { len: bytes.len() as u64 });
         }
         let record = HeadRecord::decode(bytes).map_err(malformed)?;
-        if record.version != VERSION_1 && record.version != VERSION_2 {
-            return Err(SnapshotHeadError::Version(record.version));
-        }
-        let levels = Levels { library: record.library_level, machine: record.machine_level };
-        if (record.version == VERSION_2) != (levels.library > 0) {
-            return Err(SnapshotHeadError::Inconsistent(format!(
-                "version {} at level {levels}",
-                record.version
-            )));
-        }
-        if levels.library > levels::LIBRARY {
-            let (needed, reads) = (levels.library, levels::LIBRARY);
-            return Err(SnapshotHeadError::Level { needed, reads });
-        }
+        let levels = record.checked_levels()?;
         if record.index == 0 || record.term == 0 {
-            return Err(SnapshotHeadError::Inconsistent("it names no last entry".into()));
+            return Err(inconsistent("it names no last entry"));
         }
 
         let conf_record = record.conf_state.unwrap_or_default();
-        let mut cluster = Cluster::decode(&record.cluster)
-            .map_err(|error| SnapshotHeadError::Malformed(error.to_string()))?;
+        let mut cluster = Cluster::decode(&record.cluster).map_err(malformed)?;
         cluster.raise_levels(levels);
-        cluster
-            .agrees_with(&conf_record)
-            .map_err(|error| SnapshotHeadError::Inconsistent(error.to_string()))?;
+        cluster.agrees_with(&conf_record).map_err(inconsistent)?;
         let conf_state = convert::conf_state_from_record(conf_record);
-        peer::check_conf_state(&conf_state)
-            .map_err(|error| SnapshotHeadError::Inconsistent(error.into()))?;
+        peer::check_conf_state(&conf_state).map_err(inconsistent)?;
 
-        let window = Window::decode(&record.window)
-            .map_err(|error: WindowError| SnapshotHeadError::Malformed(error.to_string()))?;
+        let window = Window::decode(&record.window).map_err(malformed)?;
         let births = record.births.iter().map(|birth| (birth.member, birth.birth)).collect();
         let mark = SnapshotMark { index: record.index, term: record.term, conf_state };
         Ok(Self { mark, cluster, window, births }.with_summary(record.summary))
     }
 
-    /// The summary of the log up to this snapshot (M20), if the head has one.
+    /// The summary of the log up to this snapshot, if the head has one.
     #[doc(hidden)]
     #[must_use]
     pub fn summary(&self) -> Option<&LogSummary> {
@@ -280,7 +283,8 @@ impl SnapshotHead {
             return Err(SnapshotHeadError::Magic);
         }
 
-        let (len, crc) = (fixed.get_u32_le(), fixed.get_u32_le());
+        let len = fixed.get_u32_le();
+        let crc = fixed.get_u32_le();
         if len as usize > Self::MAX {
             return Err(SnapshotHeadError::TooLarge { len: u64::from(len) });
         }
@@ -292,7 +296,7 @@ impl SnapshotHead {
         Ok((Self::decode(head.into())?, has_content))
     }
 
-    /// The cluster's limit of learners (L12). `None` for the snapshot of a founding from a backup, which is written
+    /// The cluster's limit of learners. `None` for the snapshot of a founding from a backup, which is written
     /// before the owner can set the limit.
     #[doc(hidden)]
     #[must_use]
@@ -320,7 +324,7 @@ impl SnapshotHead {
     #[doc(hidden)]
     pub fn announced_len(data: impl Into<Bytes>) -> Result<u64, SnapshotHeadError> {
         let len = data.into().try_get_u64_le();
-        len.map_err(|_| SnapshotHeadError::Malformed("cut off".into()))
+        len.map_err(|_| malformed("cut off"))
     }
 
     /// Reads what [`announce`](Self::announce) wrote: the head and the content's length.
@@ -333,6 +337,14 @@ impl SnapshotHead {
         data.advance(size_of::<u64>());
         Ok((Self::decode(data)?, len))
     }
+}
+
+fn malformed(reason: impl ToString) -> SnapshotHeadError {
+    SnapshotHeadError::Malformed(reason.to_string())
+}
+
+fn inconsistent(reason: impl ToString) -> SnapshotHeadError {
+    SnapshotHeadError::Inconsistent(reason.to_string())
 }
 
 #[cfg(test)]

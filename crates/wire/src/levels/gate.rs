@@ -137,7 +137,8 @@ impl Gate {
             all = all.lower(self.reads(member).filter(|_| connected(member))?);
         }
 
-        let (now, to) = (self.rises.in_log(), self.rises.in_log().higher(all));
+        let now = self.rises.in_log();
+        let to = now.higher(all);
         if to == now || all.library == 0 {
             return None; // only library level 1 has the entry that raises levels
         }

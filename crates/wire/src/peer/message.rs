@@ -33,21 +33,10 @@ pub(super) fn head(message: &Message) -> Result<Vec<u8>, WireError> {
     }
 
     let columns = columns_of(message.get_entries())?;
-    let snapshot = message.has_snapshot().then(|| {
-        let snapshot = message.get_snapshot();
-        let metadata = snapshot.get_metadata();
-        let snapshot = Snapshot {
-            data: convert::from_raft(snapshot.data.clone()),
-            conf_state: metadata
-                .has_conf_state()
-                .then(|| convert::conf_state_to_record(metadata.get_conf_state())),
-            index: metadata.index,
-            term: metadata.term,
-        };
-        snapshot.encode_to_vec()
-    });
+    let snapshot = message.has_snapshot().then(|| encode_snapshot(message));
+    let head = Head { message, kind: number(kind), columns, snapshot };
 
-    let (head, mut len) = (Head { message, kind: number(kind), columns, snapshot }, 0);
+    let mut len = 0;
     head.write(&mut len);
     let mut framed_len = len;
     framed_len.begin(RAFT, len);
@@ -56,6 +45,20 @@ pub(super) fn head(message: &Message) -> Result<Vec<u8>, WireError> {
     frame.begin(RAFT, len);
     head.write(&mut frame);
     Ok(frame)
+}
+
+fn encode_snapshot(message: &Message) -> Vec<u8> {
+    let snapshot = message.get_snapshot();
+    let metadata = snapshot.get_metadata();
+    let snapshot = Snapshot {
+        data: convert::from_raft(snapshot.data.clone()),
+        conf_state: metadata
+            .has_conf_state()
+            .then(|| convert::conf_state_to_record(metadata.get_conf_state())),
+        index: metadata.index,
+        term: metadata.term,
+    };
+    snapshot.encode_to_vec()
 }
 
 struct Head<'a> {
@@ -107,8 +110,8 @@ impl Columns<'_> {
         let entries = self.entries;
         out.number(1, entries[0].index);
         out.column(2, entries.len(), entries.iter().map(kind_of));
-        out.column(3, self.terms, entries.iter().map(|it| it.term));
-        out.column(4, self.lens, entries.iter().map(|it| it.data.len() as u64));
+        out.column(3, self.terms, entries.iter().map(|entry| entry.term));
+        out.column(4, self.lens, entries.iter().map(|entry| entry.data.len() as u64));
     }
 }
 
@@ -160,8 +163,10 @@ pub(super) fn join(
     head: &[u8],
     payloads: Vec<Bytes>,
 ) -> Result<Box<Message>, WireError> {
-    let (mut message, mut fields) = (Box::<Message>::default(), Fields::new(head));
-    let (mut number, mut columns) = (0, &[][..]);
+    let mut message = Box::<Message>::default();
+    let mut fields = Fields::new(head);
+    let mut number = 0;
+    let mut columns: &[u8] = &[];
 
     while let Some(tag) = fields.next_tag()? {
         match tag {
@@ -204,7 +209,8 @@ fn join_snapshot(message: &mut Message, snapshot: Snapshot) {
 }
 
 fn join_entries(columns: &[u8], payloads: Vec<Bytes>) -> Result<Vec<Entry>, WireError> {
-    let (mut fields, mut first_index) = (Fields::new(columns), 0);
+    let mut fields = Fields::new(columns);
+    let mut first_index = 0;
     let [mut kinds, mut terms, mut lens] = [&[][..]; 3];
     while let Some(tag) = fields.next_tag()? {
         match tag {
@@ -227,7 +233,8 @@ fn join_entries(columns: &[u8], payloads: Vec<Bytes>) -> Result<Vec<Entry>, Wire
     let mut payloads = payloads.into_iter();
     let mut entries = Vec::with_capacity(kinds.len());
     for (&kind, index) in kinds.iter().zip(first_index..) {
-        let (term, len) = (next(&mut terms)?, next(&mut lens)?);
+        let term = next(&mut terms)?;
+        let len = next(&mut lens)?;
         let Some(kind) = convert::entry_kind_from_number(kind) else {
             return Err(WireError::Unknown { what: "kind of entry", number: kind.into() });
         };

@@ -253,8 +253,14 @@ pub fn encode_forward(to: u64, forward: &Forward) -> Result<Envelope, WireError>
 /// The limits.
 pub fn encode_forward_reply(to: u64, reply: &ForwardReply) -> Result<Envelope, WireError> {
     let head = pack(FORWARD_REPLY, &reply.head())?;
-    let (lane, label) = (Lane::Message, "forward_reply");
-    Ok(Envelope { to, lane, label, shed: Shed::Last, head, payloads: Vec::new() })
+    Ok(Envelope {
+        to,
+        lane: Lane::Message,
+        label: "forward_reply",
+        shed: Shed::Last,
+        head,
+        payloads: Vec::new(),
+    })
 }
 
 /// Encodes a question to the leader's owner, for the append lane. The receiver accepts it on either lane, and a node
@@ -264,8 +270,8 @@ pub fn encode_forward_reply(to: u64, reply: &ForwardReply) -> Result<Envelope, W
 /// The limits.
 pub fn encode_question(to: u64, question: &QuestionFrame) -> Result<Envelope, WireError> {
     let (head, payloads) = question.split();
-    let (head, lane) = (pack(QUESTION, &head)?, Lane::Append);
-    Ok(Envelope { to, lane, label: "question", shed: Shed::Normal, head, payloads })
+    let head = pack(QUESTION, &head)?;
+    Ok(Envelope { to, lane: Lane::Append, label: "question", shed: Shed::Normal, head, payloads })
 }
 
 /// Encodes the answer to a question. It takes the same lane.
@@ -274,8 +280,8 @@ pub fn encode_question(to: u64, question: &QuestionFrame) -> Result<Envelope, Wi
 /// The limits.
 pub fn encode_answer(to: u64, answer: &AnswerFrame) -> Result<Envelope, WireError> {
     let (head, payloads) = answer.split();
-    let (head, lane) = (pack(ANSWER, &head)?, Lane::Append);
-    Ok(Envelope { to, lane, label: "answer", shed: Shed::Normal, head, payloads })
+    let head = pack(ANSWER, &head)?;
+    Ok(Envelope { to, lane: Lane::Append, label: "answer", shed: Shed::Normal, head, payloads })
 }
 
 /// Decodes bytes that arrived on a lane. Entries are slices of the payloads, and keep their buffers in memory.
@@ -335,7 +341,9 @@ fn limited(head: Vec<u8>) -> Result<Bytes, WireError> {
 /// Returns the number and the content of the last known field.
 fn unpack(head: &[u8]) -> Result<(u32, &[u8]), WireError> {
     limit("head", head.len(), MAX_HEAD)?;
-    let (mut fields, mut body) = (Fields::new(head), None);
+
+    let mut fields = Fields::new(head);
+    let mut body = None;
     while let Some(tag) = fields.next_tag()? {
         match tag {
             RAFT..=ANSWER => body = Some((tag, fields.bytes()?)),

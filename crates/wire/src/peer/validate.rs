@@ -217,28 +217,29 @@ fn check_address(peer: u64, message: &Message, view: &View<'_>) -> Result<(), Re
 }
 
 fn check_numbers(message: &Message, view: &View<'_>) -> Result<(), Refused> {
-    let below = |what, value, limit| {
-        if value < limit { Ok(()) } else { Err(Refused::OutOfRange { what, value }) }
-    };
-    below("term", message.term, MAX_TERM.min(view.term.saturating_add(MAX_TERM_AHEAD)))?;
-    below("index", message.index, MAX_NUMBER)?;
-    below("commit", message.commit, MAX_NUMBER)?;
-    below("reject hint", message.reject_hint, MAX_NUMBER)?;
-    below("snapshot request", message.request_snapshot, MAX_NUMBER)?;
-    below("entries", message.get_entries().len() as u64, MAX_ENTRIES as u64 + 1)?;
+    check_below("term", message.term, MAX_TERM.min(view.term.saturating_add(MAX_TERM_AHEAD)))?;
+    check_below("index", message.index, MAX_NUMBER)?;
+    check_below("commit", message.commit, MAX_NUMBER)?;
+    check_below("reject hint", message.reject_hint, MAX_NUMBER)?;
+    check_below("snapshot request", message.request_snapshot, MAX_NUMBER)?;
+    check_below("entries", message.get_entries().len() as u64, MAX_ENTRIES as u64 + 1)?;
 
     // Nothing in a message can have a later term than the message itself.
     if message.term != 0 {
-        below("log term", message.log_term, message.term + 1)?;
-        below("commit term", message.commit_term, message.term + 1)?;
+        check_below("log term", message.log_term, message.term + 1)?;
+        check_below("commit term", message.commit_term, message.term + 1)?;
     }
 
-    below("context", message.context.len() as u64, MAX_CONTEXT as u64 + 1)?;
+    check_below("context", message.context.len() as u64, MAX_CONTEXT as u64 + 1)?;
     // Only reads have no term. raft-rs treats other messages of term 0 as local, and obeys them.
     if (message.term == 0) != (message.get_msg_type() == MessageType::MsgReadIndex) {
         return Err(Refused::OutOfRange { what: "term", value: message.term });
     }
     Ok(())
+}
+
+const fn check_below(what: &'static str, value: u64, limit: u64) -> Result<(), Refused> {
+    if value < limit { Ok(()) } else { Err(Refused::OutOfRange { what, value }) }
 }
 
 /// Checks that do not depend on this node's state.
@@ -321,8 +322,11 @@ fn check_timing(message: &Message, view: &View<'_>) -> Result<(), Refused> {
     match message.get_msg_type() {
         MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
             if same_term && view.leader != 0 && !from_leader {
-                let (from, leader, term) = (message.from, view.leader, view.term);
-                return Err(Refused::RivalLeader { from, leader, term });
+                return Err(Refused::RivalLeader {
+                    from: message.from,
+                    leader: view.leader,
+                    term: view.term,
+                });
             }
             if message.get_msg_type() == MessageType::MsgHeartbeat
                 && message.commit > view.last_index

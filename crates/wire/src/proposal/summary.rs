@@ -75,7 +75,7 @@ impl LogSummary {
 
     fn record_starts(&mut self, mut previous_term: u64, entries: &[Entry]) {
         for entry in entries {
-            let (index, term) = (entry.index, entry.term);
+            let Entry { index, term, .. } = *entry;
             if term > previous_term.max(FOUNDING_TERM) {
                 if self.starts.is_empty() {
                     self.earlier_term =
@@ -201,20 +201,34 @@ pub fn last_covered(
     term_at: impl Fn(u64) -> Option<u64>,
 ) -> Option<(u64, u64)> {
     let (first, last) = entries.into_inner();
-    let last_of_term = |(end, term): (u64, u64)| {
-        // A binary search for the first entry of a later term.
-        let (mut low, mut high) = (first, end.min(last).saturating_add(1));
-        while low < high {
-            let middle = low + (high - low) / 2;
-            if term_at(middle) <= Some(term) {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
+    let covered = term_ends.into_iter().filter_map(|(end, term)| {
+        let index = last_of_term(term, first..=end.min(last), &term_at)?;
+        Some((index, term))
+    });
+    covered.max()
+}
+
+/// The index of the last entry of `term` among `entries`.
+fn last_of_term(
+    term: u64,
+    entries: RangeInclusive<u64>,
+    term_at: impl Fn(u64) -> Option<u64>,
+) -> Option<u64> {
+    let (first, last) = entries.into_inner();
+
+    // A binary search for the first entry of a later term.
+    let mut low = first;
+    let mut high = last.saturating_add(1);
+    while low < high {
+        let middle = low + (high - low) / 2;
+        if term_at(middle) <= Some(term) {
+            low = middle + 1;
+        } else {
+            high = middle;
         }
-        (low > first && term_at(low - 1) == Some(term)).then(|| (low - 1, term))
-    };
-    term_ends.into_iter().filter_map(last_of_term).max()
+    }
+
+    (low > first && term_at(low - 1) == Some(term)).then(|| low - 1)
 }
 
 fn find(starts: &[TermStart], term: u64) -> Option<&TermStart> {

@@ -220,6 +220,11 @@ const fn place(sequence: u64) -> (usize, u64) {
     ((slot / 64) as usize, 1 << (slot % 64))
 }
 
+const fn is_seen(seen: &[u64], sequence: u64) -> bool {
+    let (word, bit) = place(sequence);
+    seen[word] & bit != 0
+}
+
 /// A copy with room for the bits up to `highest`. The length doubles, so an origin with few proposals takes little.
 #[cold]
 fn resized(seen: &[u64], highest: u64) -> Box<[u64]> {
@@ -255,10 +260,10 @@ impl TryFrom<OriginRecord> for Origin {
     fn try_from(record: OriginRecord) -> Result<Self, WindowError> {
         let OriginRecord { incarnation, highest, seen: bytes, closed, .. } = record;
         if closed {
-            return match (highest, bytes.is_empty()) {
-                (0, true) => Ok(Self { incarnation, highest: 0, seen: None }),
-                _ => Err(WindowError::Inconsistent("a closed origin remembers proposals")),
-            };
+            if highest != 0 || !bytes.is_empty() {
+                return Err(WindowError::Inconsistent("a closed origin remembers proposals"));
+            }
+            return Ok(Self { incarnation, highest: 0, seen: None });
         }
 
         let (words, rest) = bytes.as_chunks::<8>();
@@ -270,13 +275,11 @@ impl TryFrom<OriginRecord> for Origin {
             *into = u64::from_le_bytes(*word);
         }
 
-        let (word, bit) = place(highest);
-        if seen[word] & bit == 0 {
+        if !is_seen(&seen, highest) {
             return Err(WindowError::Inconsistent("an origin's newest proposal was not seen"));
         }
         if highest < SPAN
-            && (highest + 1..words.len() as u64 * 64)
-                .any(|later| seen[place(later).0] & place(later).1 != 0)
+            && (highest + 1..words.len() as u64 * 64).any(|later| is_seen(&seen, later))
         {
             return Err(WindowError::Inconsistent("an origin saw proposals after its newest"));
         }
