@@ -24,7 +24,11 @@ impl Answers {
 
     /// Removes the first answer, unless its sequence number is above `finished`.
     pub(crate) fn pop_finished(&mut self, finished: u64) -> Option<(u64, Bytes)> {
-        self.0.front().filter(|(sequence, _)| *sequence <= finished)?;
+        let (first, _) = self.0.front()?;
+        if *first > finished {
+            return None;
+        }
+
         // The limit of bytes counts answers, so the list must not stay as long as it was in a burst.
         if self.0.capacity() > MIN_CAPACITY.max(4 * self.0.len()) {
             self.0.shrink_to(2 * self.0.len());

@@ -62,10 +62,10 @@ impl std::str::FromStr for ClientId {
     type Err = ParseClientIdError;
 
     fn from_str(text: &str) -> Result<Self, ParseClientIdError> {
-        let parse = |(index, token): (&str, &str)| {
-            Some(Self::new(index.parse().ok()?, u64::from_str_radix(token, 16).ok()?))
-        };
-        text.split_once('.').and_then(parse).ok_or(ParseClientIdError)
+        let (index, token) = text.split_once('.').ok_or(ParseClientIdError)?;
+        let index = index.parse().map_err(|_| ParseClientIdError)?;
+        let token = u64::from_str_radix(token, 16).map_err(|_| ParseClientIdError)?;
+        Ok(Self::new(index, token))
     }
 }
 
@@ -171,12 +171,8 @@ impl SessionCommand {
             OPEN => numbers(&mut rest).map(|[token]| Self::Open(token)),
             REQUEST => {
                 let [index, token, sequence, finished] = numbers(&mut rest)?;
-                let request = Request::new(
-                    ClientId { index, token },
-                    sequence,
-                    finished,
-                    data.slice_ref(rest),
-                );
+                let client = ClientId { index, token };
+                let request = Request::new(client, sequence, finished, data.slice_ref(rest));
                 (finished < sequence).then_some(Self::Request(request))
             }
             CLOSE => {

@@ -124,8 +124,8 @@ impl<M: SessionMachine> Sessions<M> {
     /// # Errors
     /// As for [`new`](Self::new).
     pub fn from_level(mut inner: M, first_level: u32) -> Result<Self, SessionsError> {
-        let (has_data, has_batches) =
-            (inner.keeps_own_data() || inner.applied_index() > 0, inner.applies_in_batches());
+        let has_data = inner.keeps_own_data() || inner.applied_index() > 0;
+        let has_batches = inner.applies_in_batches();
         let table = match inner.session_store() {
             Some(store) if has_batches => load(store)?,
             None if !has_data => SessionTable::default(),
@@ -185,8 +185,8 @@ impl<M: SessionMachine> Sessions<M> {
             Ok(Some(first)) => self.inner.decode_output(first).map(Outcome::Repeated),
             Ok(None) => {
                 let output = self.apply_inner(entry, &request.data)?;
-                self.table
-                    .keep(request, Bytes::copy_from_slice(&self.inner.encode_output(&output)));
+                let answer = Bytes::copy_from_slice(&self.inner.encode_output(&output));
+                self.table.keep(request, answer);
                 Ok(Outcome::Applied(output))
             }
         }
@@ -239,7 +239,8 @@ impl<M: SessionMachine> StateMachine for Sessions<M> {
 
     fn end_batch(&mut self, index: u64) -> Result<(), ApplyError> {
         // A batch of repeated and refused requests has changed nothing, and has begun no transaction.
-        if std::mem::take(&mut self.has_batch) {
+        if self.has_batch {
+            self.has_batch = false;
             self.inner.end_batch(index)?;
         }
         Ok(self.check_one_commit()?)
@@ -247,11 +248,10 @@ impl<M: SessionMachine> StateMachine for Sessions<M> {
 
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
         let inner = self.inner.snapshot()?;
-        Ok(if self.is_in_snapshots() {
-            Box::new(SessionsView { table: self.table.clone(), inner })
-        } else {
-            inner
-        })
+        if !self.is_in_snapshots() {
+            return Ok(inner);
+        }
+        Ok(Box::new(SessionsView { table: self.table.clone(), inner }))
     }
 
     fn restore(&mut self, at: SnapshotId, content: &mut dyn Read) -> Result<(), RestoreError> {
@@ -282,7 +282,8 @@ impl<M: SessionMachine> StateMachine for Sessions<M> {
     }
 
     fn fingerprint(&mut self) -> Option<Fingerprint> {
-        let (inner, table) = (self.inner.fingerprint()?, self.table.clone());
+        let inner = self.inner.fingerprint()?;
+        let table = self.table.clone();
         Some(Box::new(move || {
             let mut records = crc32fast::Hasher::new(); // 0 without records, as before sessions were added
             for (key, value) in table.records() {
@@ -312,8 +313,8 @@ impl<M: SessionMachine> StateMachine for Sessions<M> {
 }
 
 fn load(store: &mut dyn SessionStore) -> Result<SessionTable, SessionsError> {
-    SessionTable::from_records(store.load().map_err(SessionsError::Store)?)
-        .ok_or(SessionsError::Damaged)
+    let records = store.load().map_err(SessionsError::Store)?;
+    SessionTable::from_records(records).ok_or(SessionsError::Damaged)
 }
 
 struct SessionsView {
@@ -343,9 +344,11 @@ fn read_records(content: &mut dyn Read) -> Result<Vec<Record>, RestoreError> {
         return Err(SessionsError::NotInSnapshot.into());
     }
 
+    let count = u64::from_le_bytes(read_array(content)?);
     let mut records = Vec::new();
-    for _ in 0..u64::from_le_bytes(read_array(content)?) {
-        let (key, len) = (read_array(content)?, u64::from_le_bytes(read_array(content)?));
+    for _ in 0..count {
+        let key = read_array(content)?;
+        let len = u64::from_le_bytes(read_array(content)?);
         let value = read_up_to(content, len)?;
         if value.len() as u64 != len {
             return Err(SessionsError::Damaged.into());
@@ -357,11 +360,13 @@ fn read_records(content: &mut dyn Read) -> Result<Vec<Record>, RestoreError> {
 
 fn read_array<const N: usize>(content: &mut dyn Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    content.read_exact(&mut bytes).map(|()| bytes)
+    content.read_exact(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// Allocates by what arrives, so that a damaged length cannot exhaust the memory.
 fn read_up_to(content: &mut dyn Read, len: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    content.take(len).read_to_end(&mut bytes).map(|_| bytes)
+    content.take(len).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }

@@ -141,8 +141,8 @@ impl SessionTable {
     /// The first answer to a request; `None` if the request is to be carried out now.
     pub(crate) fn answer_to(&self, request: &Request) -> Result<Option<&Bytes>, Refusal> {
         let client = self.client(request.client).ok_or(Refusal::UnknownClient(request.client))?;
-        let (finished, max) =
-            (client.finished.max(request.finished), self.limits.unwrap_or_default().answers);
+        let finished = client.finished.max(request.finished);
+        let max = self.limits.unwrap_or_default().answers;
         if request.sequence <= finished {
             return Err(Refusal::Finished { finished });
         }
@@ -162,7 +162,8 @@ impl SessionTable {
 
         let last_use = self.note_use(index);
         let Some(client) = self.clients.get_mut(&index).map(Arc::make_mut) else { return };
-        self.by_use.remove(&std::mem::replace(&mut client.last_use, last_use));
+        self.by_use.remove(&client.last_use);
+        client.last_use = last_use;
 
         client.finished = client.finished.max(request.finished);
         while let Some((sequence, finished)) = client.answers.pop_finished(client.finished) {
@@ -188,12 +189,15 @@ impl SessionTable {
     }
 
     fn enforce_limits(&mut self) {
-        let limits = self.limits.unwrap_or_default();
-        while (self.clients.len() as u64 > limits.sessions || self.bytes > limits.bytes)
-            && let Some((_, oldest)) = self.by_use.pop_first()
-        {
+        while self.exceeds_limits() {
+            let Some((_, oldest)) = self.by_use.pop_first() else { break };
             self.forget(oldest);
         }
+    }
+
+    fn exceeds_limits(&self) -> bool {
+        let limits = self.limits.unwrap_or_default();
+        self.clients.len() as u64 > limits.sessions || self.bytes > limits.bytes
     }
 
     fn forget(&mut self, index: u64) {
@@ -225,16 +229,17 @@ impl SessionTable {
     }
 
     fn record(&self, index: u64, sequence: u64) -> Option<Record> {
-        match (index, sequence) {
-            (0, _) => self
-                .limits
-                .map(|limits| (key(0, 0), value([limits.sessions, limits.answers, limits.bytes]))),
-            (_, 0) => Some(self.clients.get(&index)?.record(index)),
-            _ => Some((
-                key(index, sequence),
-                self.clients.get(&index)?.answers.get(sequence)?.clone(),
-            )),
+        if index == 0 {
+            let Limits { sessions, answers, bytes } = self.limits?;
+            return Some((key(0, 0), value([sessions, answers, bytes])));
         }
+
+        let client = self.clients.get(&index)?;
+        if sequence == 0 {
+            return Some(client.record(index));
+        }
+        let answer = client.answers.get(sequence)?;
+        Some((key(index, sequence), answer.clone()))
     }
 
     /// All records, ascending by key.
@@ -262,10 +267,8 @@ impl SessionTable {
                 (index, 0) => {
                     let [token, finished, last_use] = numbers(&mut &value[..])?;
                     table.by_use.insert(last_use, index);
-                    table.clients.insert(
-                        index,
-                        Arc::new(Client { token, finished, last_use, answers: Answers::default() }),
-                    );
+                    let client = Client { token, finished, last_use, answers: Answers::default() };
+                    table.clients.insert(index, Arc::new(client));
                 }
                 (index, sequence) => {
                     table.bytes += cost(&value);
