@@ -214,6 +214,7 @@ impl HostBuilder {
             }
         }
         warn_if_unspecified(self.id, &urls[0]);
+
         let (workers, grain) = (self.workers, self.config.election_timeout() / 100);
         let (listen, options) =
             (self.listen.clone(), self.transport.clone().concurrent_snapshots(true));
@@ -224,6 +225,7 @@ impl HostBuilder {
                     None => TcpTransport::bind_urls(identity.urls(&urls), &urls, options)?,
                 }))
             })?;
+
         let (threads, grain) =
             (Threads::default(), grain.clamp(Duration::from_millis(1), Duration::from_millis(10)));
         let started = threads.start(&groups, workers, grain);
@@ -233,6 +235,7 @@ impl HostBuilder {
         }
         let host = Host::new(groups, Some(threads));
         started.map_err(Error::Thread)?;
+
         transport.start(router)?;
         Ok(host)
     }
@@ -291,8 +294,10 @@ impl HostBuilder {
         if dir.as_os_str().is_empty() {
             return Err(Error::NoDirectory);
         }
+
         // Snapshot directories are opened later, when the working directory may have changed.
         let dir = snapshot_vfs.absolute(&dir).unwrap_or(dir);
+
         // A member that replayed a split from before it was added would hold keys of other groups. A child could not
         // elect a leader if only a learner held its state (H9).
         let config = config.join_by_snapshot(true);
@@ -302,12 +307,14 @@ impl HostBuilder {
         config.validate()?;
         let tick = config.heartbeat_interval.max(Duration::from_millis(1));
         let timing = Timing { tick, election_ticks: config.election_ticks };
+
         let log = match mmap {
             Some(on) => log.mmap(on),
             None => log,
         };
         let (token_id, log) = (token_id(&token), log.open_or_create(dir.join("log"))?);
         config.validate_log(log.max_batch())?;
+
         let restore = restore.as_deref();
         let record =
             mode.with_ids(|| Record::open(&log, id, token_id, trusts_directory, restore))?;
@@ -315,10 +322,12 @@ impl HostBuilder {
         if record.stage() != Stage::Complete {
             log::warn!("host {id} runs on a copy of its directory, and waits for `Host::rescue`");
         }
+
         let has_members = log.groups().len() > 1; // the record is a group too
         let guard = Arc::new(Guard::new(id, dir.clone(), record, has_members));
         let transport =
             connect(Identity::new(id.into(), token_id).incarnation(guard.record.start_number()))?;
+
         let jobs = Arc::<Jobs>::default();
         let links = Arc::new(Links::new(
             Arc::clone(&transport) as _,
@@ -334,14 +343,17 @@ impl HostBuilder {
             batch_wakes,
         ));
         let scheduler = Arc::new(Scheduler::new(mode, clock, Budgets::new(memory), workers));
+
         let (watchdog, passes, syncs, meters) = Default::default();
         let engine =
             Engine { guard, log, scheduler, jobs, links, router, watchdog, passes, syncs, meters };
         let snapshots = SnapshotDirs { root: dir.join("snapshots"), vfs: snapshot_vfs };
         let groups =
             Groups::new(engine, machines, Settings { config, token_id, snapshots, log_bytes });
+
         let mut others = hosts.iter().filter(|(host, _)| **host != id);
         let added = others.try_for_each(|(host, url)| groups.engine.add_host(*host, url));
+
         // The caller's thread may belong to an async runtime, on which a state machine must not block to restore.
         let reopen = || match mode {
             Mode::Manual => groups.reopen(),

@@ -54,6 +54,7 @@ impl<M: Machines> Host<M> {
         let empty = groups.first_cluster(group, &hosts)?;
         let levels = Levels::new(empty.levels().library, machine_level);
         let empty = empty.founded_at(levels);
+
         let admission = Admission::restore(id, &empty, backup)
             .map_err(|source| Error::Boot { group, source: source.into() })?;
         let restored = admission.planned().map_or(&empty, |(_, cluster)| cluster);

@@ -97,6 +97,7 @@ impl Engine {
                 self.guard.fail(error.into());
             }
         }
+
         let has_any = !round.replicas.is_empty();
         let delay = self.links.delay_flush(); // the acknowledgements of a round share bundles
         batch_wakes(&mut || {
@@ -105,6 +106,7 @@ impl Engine {
             }
         });
         drop(delay);
+
         self.scheduler.rounds.end((self.scheduler.clock)(), needs_sync);
         has_any
     }

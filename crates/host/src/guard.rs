@@ -104,6 +104,7 @@ impl Guard {
         if self.record.stage() != Stage::Complete {
             return Err(Error::Restoring);
         }
+
         let mut admission = bootstrap::Admission::found(self.host.into(), cluster);
         let mut handshakes = self.handshakes.lock();
         while !self.is_stopped.load(Relaxed) {
@@ -140,6 +141,7 @@ impl Guard {
             return;
         }
         self.handshakes_changed.notify_all();
+
         let (host, dir) = (self.host, self.dir.display());
         match outcome {
             HandshakeOutcome::Objects(found) if handshakes.must_give_way(peer, found) => {
@@ -171,6 +173,7 @@ impl HostGuard for Guard {
         if self.failure().is_some() {
             return Err(Refusal::Stopping);
         }
+
         let hello = Hello::read(hello)?;
         let Checked { own, theirs, is_restoring } =
             self.record.check(peer, &hello).map_err(|error| {
@@ -180,6 +183,7 @@ impl HostGuard for Guard {
                 self.fail(error);
                 Refusal::Stopping
             })?;
+
         match (own, theirs) {
             (Ok(()), Ok(_)) => {
                 self.handshakes.lock().set_restoring(peer, is_restoring);
@@ -189,6 +193,7 @@ impl HostGuard for Guard {
             (Err(found), Ok(_)) => self.handle_outcome(peer, HandshakeOutcome::Objects(found)),
             (Err(found), Err(_)) => self.handle_outcome(peer, HandshakeOutcome::Disputes(found)),
         }
+
         let start = theirs.map_err(|found| found.refusal(peer, own.is_ok()))?;
         let host = self.host;
         own.map(|()| start).map_err(|found| {

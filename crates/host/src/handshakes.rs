@@ -144,6 +144,7 @@ impl Handshakes {
         {
             return false;
         }
+
         peer.has_always_objected =
             outcome.objection().is_some() && (peer.outcome.is_none() || peer.has_always_objected);
         peer.has_admitted |= outcome == HandshakeOutcome::Admits;
@@ -178,11 +179,13 @@ impl Handshakes {
         if found == Objection::Lost {
             return true;
         }
+
         let objectors = self
             .peers
             .values()
             .filter(|peer| matches!(peer.outcome, Some(HandshakeOutcome::Objects(_))));
         let is_outvoted = 2 * objectors.count() > self.peers.len();
+
         // One objection can suffice: a directory without members has nothing to lose, and a peer that reports a
         // rollback has met this very directory.
         let one_suffices = !self.has_members || found == Objection::RolledBack;

@@ -367,12 +367,14 @@ impl<M: Machines> Running<M> {
         if std::mem::replace(&mut *is_stopped, true) {
             return;
         }
+
         let (groups, host) = (&self.groups, self.groups.engine.guard.host);
         groups.stop_nodes(self.threads.is_some());
         groups.clear();
         if !self.threads.as_ref().is_none_or(Threads::join) {
             log::warn!("host {host} leaves threads behind that have not ended");
         }
+
         let log = groups.engine.log.clone();
         let close = move || {
             if let Err(error) = log.close() {

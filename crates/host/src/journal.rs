@@ -164,6 +164,7 @@ impl Journal {
                 journal.add(facts);
             }
         }
+
         journal.compacted = journal.len() + lone_proofs.min(journal.proofs.len());
         Ok(journal)
     }
@@ -217,6 +218,7 @@ impl Journal {
                 .is_some();
             origin.split.is_some() && !(is_deleted && self.booted.contains(&(cluster, group)))
         });
+
         self.children.retain(|(_, child)| !is_gone(*child));
         self.last_splits.clear();
         for origin in self.origins.values() {
@@ -239,6 +241,7 @@ impl Journal {
         for &(cluster, group) in &self.booted {
             add(Kind::Booted(()), group, cluster);
         }
+
         for (&group, &(member, cluster)) in &self.leaving {
             add(Kind::Leaving(member), group, cluster);
         }
@@ -248,13 +251,16 @@ impl Journal {
         for (&group, &(pause, cluster)) in &self.pauses {
             add(Kind::Pause(pause), group, cluster);
         }
+
         for (&(group, cluster), hosts) in &self.undelivered {
             add(Kind::Undelivered(true), group, cluster);
             if !hosts.is_empty() {
                 add(Kind::Unconfirmed(Hosts { ids: hosts.clone() }), group, cluster);
             }
         }
+
         facts.extend(self.lists.iter().map(|(list, hosts)| Fact::of_list(*list, hosts)));
+
         // A deleted group's proof is stored in the same fact as the deletion (H27).
         let mut proofs =
             BTreeMap::from_iter(self.proofs.iter().map(|(key, proof)| (key, proof.clone())));
@@ -292,6 +298,7 @@ impl Journal {
             if !proof.is_empty() {
                 self.proofs.insert((group, cluster), proof);
             }
+
             match kind {
                 Some(Kind::Inherited(index)) => _ = self.inherited.insert((cluster, group), index),
                 Some(Kind::Origin(mut origin)) => {

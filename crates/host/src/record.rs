@@ -267,6 +267,7 @@ impl Record {
             Some(&RECORD_GROUP) => log.open_group(RECORD_GROUP)?,
             Some(_) => return Err(Error::Foreign),
         };
+
         let metadata = store.state()?.metadata;
         let stored = if metadata.is_empty() && groups.len() <= 1 {
             let start = Start { birth: random_id(), ..Start::default() };
@@ -274,6 +275,7 @@ impl Record {
         } else {
             Stored::decode(metadata).map_err(|_| Error::Foreign)?
         };
+
         let is_trusted =
             is_trusted || restore.is_some_and(|name| stored.restore.as_deref() != Some(name));
         match stored {
@@ -291,6 +293,7 @@ impl Record {
             }
             _ => {}
         }
+
         let mut journal = Journal::read(&store)?;
         journal.retain_kept(|id, member| {
             groups.binary_search(&id).is_ok()
@@ -303,6 +306,7 @@ impl Record {
             lost: RwLock::default(),
             without_proofs: RwLock::default(),
         };
+
         record.update(|Stored { start, lineage, outdated_by, wiped_by, lost_by, .. }| {
             (*outdated_by, *wiped_by, *lost_by) = (0, 0, 0);
             lineage.truncate(LINEAGE - 1);
@@ -321,6 +325,7 @@ impl Record {
         let keeps = self.journal.read().kept().any(|id| !next.removals.contains_key(id));
         next.version =
             if keeps || next.binds_to_rescue() { KEEPING_VERSION } else { RECORD_VERSION };
+
         if next != *stored {
             let metadata = Some(next.encode_to_vec().into());
             // The record has to be written on a full disk too (H21).
@@ -352,10 +357,12 @@ impl Record {
             let (store, stored) = &mut *self.state.lock();
             let keeps = facts.iter().any(Fact::keeps_member);
             let version = if keeps { KEEPING_VERSION } else { stored.version };
+
             if version != stored.version {
                 let metadata = Some(Stored { version, ..stored.clone() }.encode_to_vec().into());
                 store.append_from_reserve(&LogBatch { metadata, ..LogBatch::default() })?;
             }
+
             Journal::write(store, &facts, true)?;
             store.sync()?;
             stored.version = version;
@@ -441,6 +448,7 @@ impl Record {
                 .map_or(Ok(()), |known| hello.start.follows(&hello.lineage, *known));
             let own = if hello.lost.contains(host) { Err(Objection::Lost) } else { own };
             let theirs = if lost.contains(&peer) { Err(Objection::Lost) } else { theirs };
+
             if own.and(theirs).is_ok() {
                 peers.insert(peer, hello.start);
                 stored.add_lost(&hello.lost);

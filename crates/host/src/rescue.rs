@@ -114,32 +114,38 @@ impl Call {
             groups.extend(stalled.iter().map(|(group, _)| group));
             return Err(Error::RescueTimedOut { groups });
         }
+
         if let Some(begin) = self.next_round {
             if now < begin {
                 return Ok(None);
             }
             self.begin_round(engine)?;
         }
+
         answers.into_iter().try_for_each(|(from, answer)| self.take(from, answer, now))?;
         if self.hosts.values().any(|exchange| exchange.report_from.is_some()) {
             return self.ask(engine).map(|()| None);
         }
+
         self.next_round = Some(now + engine.links.timing.retry());
         self.rounds += 1;
         let mut survey = std::mem::take(&mut self.survey);
         if self.rounds == 1 {
             return Ok(None);
         }
+
         let hosts = self.hosts.keys().copied().collect();
         self.round = self
             .judge
             .judge(&mut survey, &hosts, self.stage)
             .map_err(|UnknownHost(host)| Error::UnknownHost { host })?;
+
         let Round { orders, unsettled, stalled, is_catching_up, .. } = &self.round;
         let is_busy = *is_catching_up || !unsettled.is_empty() || !orders.is_empty();
         if is_busy || stalled.len() != self.stalled.0 {
             self.stalled = (stalled.len(), now);
         }
+
         match self.purpose {
             Purpose::Plan => Ok(self.conclude_plan(now >= self.began + patience(engine))),
             Purpose::Rescue => self.conclude_rescue(now >= self.stalled.1 + patience(engine)),
@@ -162,6 +168,7 @@ impl Call {
                 .map(|host| (host, exchange()))
                 .collect();
         }
+
         let now = (engine.scheduler.clock)();
         for (host, exchange) in &mut self.hosts {
             exchange.orders = self.round.orders.remove(host).unwrap_or_default();
@@ -205,6 +212,7 @@ impl Call {
         if exchange.orders.is_empty() {
             exchange.report_from = answer.more_from;
         }
+
         // An earlier call may have delivered its list of lost hosts to only some survivors.
         for &host in &answer.lost {
             self.judge.lost.insert(host);
@@ -213,12 +221,14 @@ impl Call {
                 return Err(Error::RescueInterrupted);
             }
         }
+
         if let Some(&host) = answer.linked.iter().find(|host| self.judge.lost.contains(host)) {
             return Err(Error::HostAnswers { host });
         }
         if let Some(&host) = answer.linked.iter().find(|host| !self.hosts.contains_key(host)) {
             return Err(Error::UnknownHost { host });
         }
+
         self.stage = self.stage.max(answer.stage());
         let removed = answer.removed.into_iter();
         self.judge.tombstones.extend(removed.map(|(group, member)| ((group, from), member)));
@@ -239,6 +249,7 @@ impl Call {
             if now >= exchange.heard + patience(engine) {
                 return Err(Error::HostSilent { host });
             }
+
             let (message, due) = exchange.open.get_or_insert_with(|| {
                 let orders = exchange.orders.drain(..page.min(exchange.orders.len())).collect();
                 let request = Request {
@@ -264,6 +275,7 @@ impl Call {
         if !self.round.orders.is_empty() || !self.round.busy.is_empty() && !is_overdue {
             return None;
         }
+
         let Round { rescues, refused, busy, .. } = &mut self.round;
         refused.extend(busy.iter().map(|&(group, host)| (group, Obstacle::Busy { host })));
         let (rescues, refused) = (std::mem::take(rescues), self.round.take_refused());
@@ -281,12 +293,14 @@ impl Call {
         if !self.judge.forced.is_empty() {
             self.banned.clone_from(&self.judge.lost);
         }
+
         // Hosts defer the children of a parent that was not rescued, so those children may never rejoin.
         let has_rejoined = rejoining.is_empty() || is_overdue && !refused.is_empty();
         let have_leaders = unsettled.is_empty() && electing.is_empty() && stalled.is_empty();
         let is_quiet = have_leaders && has_rejoined && orders.is_empty();
         self.settled_rounds = if unsettled.is_empty() { self.settled_rounds + 1 } else { 0 };
         self.quiet_rounds = if is_quiet { self.quiet_rounds + 1 } else { 0 };
+
         // A rescued member that is down may still have splits to apply.
         let may_split = refused.iter().any(|(_, why)| matches!(why, Obstacle::Down { .. }));
         match self.stage {
@@ -303,6 +317,7 @@ impl Call {
             }
             Stage::Complete => {}
         }
+
         if !refused.is_empty() {
             return Err(Error::NotRescued { groups: self.round.take_refused() });
         }

@@ -186,6 +186,7 @@ impl Threads {
                 } else {
                     grain
                 };
+
                 groups.tick();
                 for pool in pools.lock().iter_mut() {
                     pool.supervise(Instant::now());

@@ -18,6 +18,7 @@ impl<M: Machines> Groups<M> {
     ) -> Result<Pending<Arc<Cluster>, ChangeMembersError>, Error> {
         let node = self.node(group)?;
         self.check_target(host)?;
+
         // A member that is replaying its log has an outdated member list. The group then checks for a duplicate itself,
         // after the read below.
         let is_current = self.replica(group).is_some_and(|replica| !replica.is_replaying(&node));
@@ -26,6 +27,7 @@ impl<M: Machines> Groups<M> {
         {
             return Err(Error::HasMember { group, host });
         }
+
         // Do a linearizable read first: a lagging member may not know which generations already have tombstones.
         let (resolver, added) = pending();
         let (mut read, mut change, mut resolver) = (Some(node.read_index()), None, Some(resolver));
@@ -39,6 +41,7 @@ impl<M: Machines> Groups<M> {
                 None => change.take_if(|change| change.is_ready()).map(Pending::wait),
             };
             let Some(outcome) = outcome else { return true };
+
             if let Some(resolver) = resolver.take() {
                 resolver.resolve(outcome);
             }

@@ -76,6 +76,7 @@ impl<M: Machines> Groups<M> {
             call.waiting.reverse();
             call.next_plan = now + self.pause_between_searches();
         }
+
         if is_over {
             let open = call.waiting.iter().chain(call.begun.iter().map(|(transfer, _)| transfer));
             call.failed.extend(
@@ -85,6 +86,7 @@ impl<M: Machines> Groups<M> {
             call.resolver.resolve(Err(Error::NotBalanced { groups }));
             return None;
         }
+
         let until = now + WAIT_TIMEOUTS * self.engine.links.timing.election_timeout();
         while call.begun.len() < MAX_TRANSFERS
             && let Some(transfer) = call.waiting.pop()
@@ -92,12 +94,14 @@ impl<M: Machines> Groups<M> {
             call.state.tried.insert(transfer.group);
             call.begun.push((transfer, until));
         }
+
         let _delay = self.engine.links.delay_flush(); // the requests share bundles
         call.begun.retain(|(transfer, until)| {
             let has_moved = self.poll_transfer(transfer, now < *until);
             call.failed.extend((has_moved == Some(false)).then_some(transfer.group));
             has_moved.is_none()
         });
+
         if call.begun.is_empty()
             && call.waiting.is_empty()
             && call.planning.is_none()
@@ -121,6 +125,7 @@ impl<M: Machines> Groups<M> {
         if !has_time || vitals.term != term && vitals.leader != 0 {
             return Some(vitals.leader == to);
         }
+
         if leader == node.id() {
             self.transfer_leader(group, term, to);
         } else if vitals.term == term {
@@ -159,6 +164,7 @@ impl<M: Machines> Groups<M> {
         let mut slow =
             Vec::from_iter(linked.iter().copied().filter(|host| self.engine.links.is_slow(*host)));
         slow.extend(self.is_slow(now).then_some(self.engine.guard.host));
+
         let (earlier, mut views) = (std::mem::take(&mut state.leaderless), Vec::new());
         for group in self.ids() {
             let Some((view, is_running)) = self.group_view(group, &linked, &slow) else { continue };
@@ -167,6 +173,7 @@ impl<M: Machines> Groups<M> {
             }
             views.push(view);
         }
+
         state.awaits_election = state.leaderless.values().any(|end| now < *end);
         let is_electing = |group| state.leaderless.get(&group).is_some_and(|end| now < *end);
         (plan(&views, is_electing, |group| state.tried.contains(&group)), state)
@@ -185,14 +192,17 @@ impl<M: Machines> Groups<M> {
         if !candidates.contains(&node.id()) || matches!(end, Some(NodeEnd::Removed)) {
             return None;
         }
+
         candidates.sort_unstable_by_key(|voter| host_of(*voter));
         let hosts = candidates.iter().copied().map(host_of).collect();
         candidates.retain(|voter| *voter == node.id() || linked.contains(&host_of(*voter)));
+
         // Prefer hosts whose disk is not slow, because a slow host would transfer its leaderships away again (O51).
         let priority =
             |voter: &u64| (!slow.contains(&host_of(*voter)), cluster.profile(*voter).priority());
         let highest = candidates.iter().map(priority).max()?;
         candidates.retain(|voter| priority(voter) == highest);
+
         let leader = if end.is_none() { vitals.leader } else { 0 };
         Some((GroupView { group, hosts, candidates, leader, term: vitals.term }, end.is_none()))
     }

@@ -86,6 +86,7 @@ impl<M: Machines> Groups<M> {
         self.recall_hosts()?;
         self.resume_removals();
         self.begin_journal()?;
+
         let mut booted = Vec::new();
         for id in self.engine.log.groups() {
             if id != RECORD_GROUP && !self.table.read().contains_key(&id) {
@@ -97,15 +98,18 @@ impl<M: Machines> Groups<M> {
                 }
             }
         }
+
         self.engine.log.sync()?;
         for (booted, group, claim) in booted {
             let _ = claim.start(group, booted); // the table has the error
         }
+
         // The members above get their first pass during the warm-up, unless a caller or a message wakes them earlier.
         // Members that start from now on run at once.
         self.has_reopened.store(true, Relaxed);
         self.engine.router.warm_up();
         self.repeat_reservations();
+
         for child in self.engine.guard.record.forks() {
             self.claim(child)?.settle_fork();
         }
@@ -120,6 +124,7 @@ impl<M: Machines> Groups<M> {
         if record.has_journal() {
             return Ok(());
         }
+
         let has_removed = log.stats().tombstones > 0 || !record.removals().is_empty();
         let mut inherited = Vec::new();
         for id in log.groups().into_iter().filter(|id| has_removed && *id != RECORD_GROUP) {
@@ -173,6 +178,7 @@ impl<M: Machines> Groups<M> {
             Err(Error::NotFound { .. }) => {}
             Err(error) => return Err(error),
         }
+
         // Before all other checks: programs that repeat their calls at every start expect this error (H19).
         if self.engine.guard.record.journal().is_deleted(id, cluster.id(), None)
             || self.engine.log.tombstone(id).is_some_and(|last| last >= own.into())
@@ -182,6 +188,7 @@ impl<M: Machines> Groups<M> {
         {
             return Err(Error::Removed { group: id });
         }
+
         let lost = self.engine.guard.record.lost();
         let living = hosts - &lost;
         living.iter().try_for_each(|host| self.check_target(*host))?;
@@ -190,6 +197,7 @@ impl<M: Machines> Groups<M> {
         }
         self.engine.guard.admit_founder(&cluster, self.engine.scheduler.mode == Mode::Threads)?;
         self.check_other_founders(id, &cluster, &living)?;
+
         let group = GroupMember { id, member: own.into() };
         let booted = claim.boot_by(claim.empty_log(group.member)?, boot)?;
         claim.start(group, Ok(booted))
@@ -246,6 +254,7 @@ impl<M: Machines> Groups<M> {
         if is_leaving && self.runs(id) {
             return Err(Error::Removed { group: id });
         }
+
         let group = match self.table.read().get(&id) {
             None => return Err(Error::NotFound { group: id }),
             Some(Entry { state: State::Removing(_), .. }) => {
@@ -261,6 +270,7 @@ impl<M: Machines> Groups<M> {
             }
             Some(entry) => entry.group,
         };
+
         let started = claim.start_again(group);
         if is_leaving {
             claim.begin_leaving();
@@ -285,15 +295,18 @@ impl<M: Machines> Claim<M> {
         if self.groups.is_held(self.id) {
             return Ok(()); // only the rescue removes it (H18)
         }
+
         let record = &self.groups.engine.guard.record;
         // Claim the cluster id too, so that a child cannot join under both of its group ids at once.
         let Some(_cluster) = self.groups.try_claim(cluster.id()) else { return Ok(()) };
+
         let is_deleted = record.journal().is_deleted(self.id, cluster.id(), cluster.history());
         // A member of a deleted group starts only to help another one commit a split, and is hidden at once (H13).
         let may_vote = needs_vote && self.groups.engine.log.tombstone(self.id) < Some(member);
         if is_deleted && !may_vote || self.has_rival(&cluster, from)? {
             return Ok(());
         }
+
         let known = self.groups.table.read().get(&self.id).map(|entry| entry.group.member);
         if known.is_none() {
             self.groups.tell_ancestors_of_splits(&origin);
@@ -420,6 +433,7 @@ impl<M: Machines> Claim<M> {
         let recovered =
             (self.groups.engine.scheduler.mode.with_ids(|| boot(&mut log, &*snapshots)))
                 .map_err(|source| Error::Boot { group: self.id, source: source.into() })?;
+
         let (record, cluster) = (&self.groups.engine.guard.record, recovered.identity().cluster);
         let is_new = generation_of(group.member) > 0 && !record.journal().has_booted(cluster);
         let recorded = if is_new {
@@ -444,6 +458,7 @@ impl<M: Machines> Claim<M> {
                 Err(Error::Machine { group: group.id, source: "it panicked".into() })
             })
         });
+
         let is_removed = match &started {
             Err(Error::Boot { source, .. }) => matches!(**source, BootError::Removed { .. }),
             _ => false,
@@ -456,6 +471,7 @@ impl<M: Machines> Claim<M> {
             self.groups.set(group.id, Some(Entry { group, state: State::Down(Arc::new(error)) }));
             self.groups.engine.scheduler.unsettled.lock().insert(group.id); // it is restarted if the disk was full
         }
+
         if is_removed {
             self.begin_removal()?;
         }
@@ -471,12 +487,14 @@ impl<M: Machines> Claim<M> {
         recorded?;
         self.groups.refuse_held(&mut store)?;
         store.sync()?; // the boot is durable before the node relies on it (H3)
+
         let (host, descriptor) = (Arc::downgrade(&self.groups), Arc::<Descriptor>::default());
         let cluster = recovered.identity().cluster;
         let origin = engine.guard.record.journal().origin(group.id, cluster).cloned();
         if let Some(origin) = origin {
             descriptor.set_origin(origin);
         }
+
         let attachment = Arc::new(Attachment {
             host: host.clone(),
             descriptor: Arc::clone(&descriptor),
@@ -486,6 +504,7 @@ impl<M: Machines> Claim<M> {
             .map_err(|source| Error::Machine { group: group.id, source })?;
         let machine = ForkChecked { machine, attachment };
         descriptor.changes_at(machine.applied_index()); // own data may have forked before this start
+
         let takes_snapshot = Box::new(move |descriptor: Option<&[u8]>| {
             host.upgrade().is_some_and(|groups| groups.takes_snapshot(group, descriptor))
         });
@@ -501,6 +520,7 @@ impl<M: Machines> Claim<M> {
                 &engine.scheduler.clock,
             )
         });
+
         let endpoint = Arc::clone(&replica.endpoint);
         let builder =
             NodeBuilder::new(settings.config.clone(), recovered, Box::new(store), snapshots)
@@ -512,6 +532,7 @@ impl<M: Machines> Claim<M> {
         let (node, hosted) = (machines.customize(group.into(), builder))
             .start_hosted(machine, replica.runtime(), connect)
             .map_err(|source| Error::Start { group: group.id, source: source.into() })?;
+
         let earlier = engine.router.endpoints.write().insert(group.id, endpoint);
         drop(earlier);
         // Publish the member before it applies its first entry, because a split looks its parent up in the table.

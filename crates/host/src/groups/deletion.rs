@@ -68,6 +68,7 @@ impl<M: Machines> Groups<M> {
                 return removed;
             }
         };
+
         let (own, endpoint) = (self.engine.guard.host, Arc::clone(&replica.endpoint));
         let key = (group, endpoint.cluster_id());
         let mut members = (!replica.is_replaying(&node)).then(|| node.cluster());
@@ -77,6 +78,7 @@ impl<M: Machines> Groups<M> {
         let (mut resolver, mut history) = (Some(resolver), None);
         let (mut pause, mut seen) = (self.engine.links.timing.retry(), None);
         self.deletions.lock().orders.entry(key).or_default();
+
         self.register_call(move |groups, now| {
             let confirmed =
                 groups.deletions.lock().orders.get(&key).map(|order| order.confirmed.len());
@@ -125,6 +127,7 @@ impl<M: Machines> Groups<M> {
         let Some(order) = self.deletions.lock().orders.get(&key).cloned() else { return };
         let recorded = self.engine.guard.record.journal().deletions(group, cluster).max();
         let history = if order.history == 0 { recorded.unwrap_or(0) } else { order.history };
+
         let (own, subject) = (self.engine.guard.host, Subject::Delete);
         let hosts = self.former_hosts(group, history);
         for &host in linked.iter().chain([&own]).filter(|host| !order.confirmed.contains(host)) {
@@ -177,6 +180,7 @@ impl<M: Machines> Groups<M> {
         let (links, hosts) = (&self.engine.links, self.confirming_hosts());
         let (linked, own) = (links.linked(), self.engine.guard.host);
         let (mut due, mut settled) = (Vec::new(), Vec::new());
+
         {
             let Deletions { orders, next, .. } = &mut *self.deletions.lock();
             let mut visits = orders.range(*next..);
@@ -194,10 +198,12 @@ impl<M: Machines> Groups<M> {
                 orders.remove(key);
             }
         }
+
         let _delay = (!due.is_empty()).then(|| links.delay_flush());
         for key in due {
             self.send_order(key, &linked);
         }
+
         let journal = self.engine.guard.record.journal();
         let fact = |(key @ (group, cluster), ids): (_, Vec<u32>)| match ids.is_empty() {
             true => Some(Kind::Undelivered(false).about(group, cluster)),
@@ -240,6 +246,7 @@ impl<M: Machines> Groups<M> {
         if let Some(proof) = proof {
             self.hear_proof(group, cluster, proof);
         }
+
         match subject {
             Subject::Query => {
                 let journal = self.engine.guard.record.journal();
@@ -280,6 +287,7 @@ impl<M: Machines> Groups<M> {
         if note.subject != Subject::Delete && !self.table.read().contains_key(&note.group) {
             return;
         }
+
         let mut deletions = self.deletions.lock();
         if deletions.unrecorded.len() < MAX_UNRECORDED {
             deletions.unrecorded.push((note, hosts));
@@ -288,6 +296,7 @@ impl<M: Machines> Groups<M> {
             return;
         }
         drop(deletions);
+
         let groups = Arc::clone(self);
         self.engine.jobs.short.push(Box::new(move || {
             while let Some(notes) = groups.next_deletions() {
@@ -315,6 +324,7 @@ impl<M: Machines> Groups<M> {
             .filter(|claim| claim.resume_fork().is_ok())
             .map(|claim| (claim.id, claim))
             .collect();
+
         let (mut facts, mut leaving, mut recorded) = (Vec::new(), BTreeMap::new(), Vec::new());
         for (note, hosts) in notes {
             let Note { subject, group, cluster, history, .. } = *note;
@@ -325,6 +335,7 @@ impl<M: Machines> Groups<M> {
                 .get(&group)
                 .map(|entry| (entry.group, matches!(entry.state, State::Removing(_))));
             let member = member.filter(|_| claim.cluster_id() == Some(cluster));
+
             let is_new = !record.journal().deletions(group, cluster).any(|known| known == history);
             // A member that is already leaving restarts its wait, because its group has kept running since the removal.
             let must_wait = (is_new || !self.is_leaving(group)) && !leaving.contains_key(&group);
@@ -338,6 +349,7 @@ impl<M: Machines> Groups<M> {
                 }
                 _ => {}
             }
+
             if is_new {
                 let deletion = Kind::Deleted(history).about(group, cluster);
                 facts.extend(record.journal().with_former_hosts(deletion, hosts));
@@ -350,10 +362,12 @@ impl<M: Machines> Groups<M> {
             }
             recorded.extend((subject == Subject::Delete).then_some(*note));
         }
+
         record.add_durably(facts)?;
         for claim in leaving.into_values() {
             claim.begin_leaving();
         }
+
         let _delay = self.engine.links.delay_flush();
         for note in recorded {
             self.deliver_note(note.answer(Subject::Confirmed));

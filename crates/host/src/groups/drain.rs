@@ -86,6 +86,7 @@ impl<M: Machines> Groups<M> {
             }
             newest.insert(drain.from, drain);
         }
+
         for mut drain in newest.into_values() {
             if now < drain.deadline && self.advance_drain(&mut drain, now) {
                 drains.push(drain);
@@ -117,6 +118,7 @@ impl<M: Machines> Groups<M> {
                 _ => {} // the next round sees what is left to do
             }
         }
+
         if let Some(listed) = drain.listing.take_if(|listing| listing.is_ready()) {
             drain.round = listed.wait().unwrap_or_default();
             drain.round.retain(|(group, _)| !drain.given_up.contains_key(group));
@@ -125,6 +127,7 @@ impl<M: Machines> Groups<M> {
             }
             drain.next_round = now + self.pause_between_searches();
         }
+
         for _ in 0..MAX_VISITS {
             let Some((group, targets)) = drain.round.pop_if(|_| drain.moves.len() < MAX_MOVES)
             else {
@@ -134,6 +137,7 @@ impl<M: Machines> Groups<M> {
                 self.begin_move(drain, group, targets, now);
             }
         }
+
         if drain.round.is_empty() && drain.listing.is_none() && now >= drain.next_round {
             let (from, targets) = (drain.from, Arc::clone(&drain.targets));
             drain.listing = Some(self.search(move |groups| groups.list_round(from, &targets)));
@@ -181,6 +185,7 @@ impl<M: Machines> Groups<M> {
             }
             _ => return,
         };
+
         *drain.given.entry(to).or_default() += 1;
         let moved = self.move_member(group, [drain.from, to], drain.deadline - now);
         drain.moves.insert(group, (to, moved));
@@ -210,6 +215,7 @@ impl<M: Machines> Groups<M> {
                 Some(_) => Some(Stayed::Down),
             };
         }
+
         let cluster = node.cluster();
         let old = member_on(&cluster, from)?;
         let successor =
@@ -219,6 +225,7 @@ impl<M: Machines> Groups<M> {
                 || replaced_by(&member.peer_urls)
                     .is_some_and(|replaced| cluster.member(replaced).is_some())
         });
+
         Some(match (node.end(), successor) {
             (Some(NodeEnd::Removed), _) => return None,
             (Some(_), _) => Stayed::Down,
@@ -243,6 +250,7 @@ impl<M: Machines> Groups<M> {
                 _ => {}
             }
         }
+
         resolver.resolve(match self.check_running() {
             Ok(()) if !stayed.is_empty() => Err(Error::NotDrained { host: from, stayed }),
             checked => checked, // a host that has stopped lists no groups, and still has their data

@@ -36,6 +36,7 @@ impl<M: Machines> Fork for Groups<M> {
         if child == RECORD_GROUP {
             return Err(Error::ZeroId);
         }
+
         // A membership change is published before the next entry is applied, so these are the members at the split's
         // entry.
         let node = self.started_node(parent.id)?;
@@ -44,6 +45,7 @@ impl<M: Machines> Fork for Groups<M> {
         if leads {
             drop(node.read_index()); // its heartbeats tell the followers of the commit, so that they fork now
         }
+
         let split = Split { parent: parent.id, cluster: node.cluster().id(), index };
         let (child, origin) = self.name_child(split, child, cluster.id());
         let claim = self.claim(child)?;
@@ -66,6 +68,7 @@ impl<M: Machines> Fork for Groups<M> {
             }
             _ => _ = self.collisions.lock().remove(&parent.id),
         }
+
         if founded.is_err() {
             self.engine.scheduler.unsettled.lock().insert(child);
         } else if leads
@@ -100,6 +103,7 @@ impl<M: Machines> Groups<M> {
         let creation = parent.and_then(|origin| origin.creation.clone());
         // With one or two founders, the split's commit needed all of them, so no founder remains to be invited.
         let creation = creation.filter(|creation| creation.founders.len() > 2);
+
         let origin = Origin {
             split: Some(split),
             creation,
@@ -168,6 +172,7 @@ impl<M: Machines> Claim<M> {
         let is_inherited = origin.split.is_some_and(|split| journal.is_inherited(split));
         let was_invited = journal.origin(self.id, cluster.id()).is_some();
         drop(journal);
+
         let Some((group, log)) = self.unfounded(cluster)? else {
             let table = self.groups.table.read();
             let is_removing =
@@ -181,6 +186,7 @@ impl<M: Machines> Claim<M> {
             };
             return if is_taken { Err(Error::ChildExists { group: self.id }) } else { Ok(false) };
         };
+
         self.groups.add_origin(self.id, cluster.id(), origin)?;
         self.groups.engine.guard.record.set_fork(self.id, Some(cluster))?;
         let state = self.guarded(|| make(group.into(), cluster.levels().machine))?;

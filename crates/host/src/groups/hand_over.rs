@@ -65,6 +65,7 @@ impl<M: Machines> Groups<M> {
         } = &mut pending;
         let (timing, is_over) = (self.engine.links.timing, now >= *deadline);
         transfers.retain(|(transfer, until)| !transfer.is_ready() && now < *until);
+
         if is_over || waiting.is_empty() && transfers.is_empty() && now >= *next_round {
             round.retain(|group| self.is_transferable(*group));
             if round.is_empty() || is_over || now >= *next_search {
@@ -72,6 +73,7 @@ impl<M: Machines> Groups<M> {
                     self.ids().into_iter().filter(|group| self.is_transferable(*group)).collect();
                 *next_search = now + timing.election_timeout();
             }
+
             (*waiting, *rounds, *next_round) = (round.clone(), *rounds + 1, now + timing.tick);
             if is_over || waiting.is_empty() {
                 let groups = std::mem::take(waiting);
@@ -83,6 +85,7 @@ impl<M: Machines> Groups<M> {
                 return None;
             }
         }
+
         while transfers.len() < MAX_TRANSFERS
             && let Some(group) = waiting.pop()
         {

@@ -34,6 +34,7 @@ pub(super) fn mark(store: &mut GroupStore, condition: Condition) -> Result<(), L
     if metadata.is_empty() {
         return Ok(());
     }
+
     let metadata = Some([&metadata[..], &mark.encode_to_vec()].concat().into());
     store.append(&LogBatch { metadata, ..LogBatch::default() })
 }
@@ -44,6 +45,7 @@ pub(crate) fn adopt_copy(log: &GroupLog, record: &Record, restore: &str) -> Resu
     if record.has_begun(restore) {
         return Ok(());
     }
+
     let groups = log.groups();
     record.set_marks(groups.len() > 1)?; // the record is a group too
     for &group in groups.iter().filter(|group| **group != RECORD_GROUP) {
@@ -78,6 +80,7 @@ impl<M: Machines> Groups<M> {
         if !record.has_marks() || record.stage() != Stage::Complete {
             return Ok(());
         }
+
         let is_held = |state: &State<_>| matches!(state, State::Down(error) if matches!(**error, Error::Held { .. }));
         let has_marks = self.table.read().values().any(|entry| is_held(&entry.state));
         self.check_running()?; // a host that stops has an empty table

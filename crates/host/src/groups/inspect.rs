@@ -26,6 +26,7 @@ impl<M: Machines> Claim<M> {
             replay(store, &*snapshots, NoState::default(), UncommittedTail::Discard)
         })?;
         let (commit, last_index) = (committed.commit_index, committed.last_index);
+
         // The stored commit index may lag. So the group's voters may be those at that index, or those at the last one.
         let ends =
             [(UncommittedTail::Discard, 0 < commit), (UncommittedTail::Keep, commit < last_index)];
@@ -41,6 +42,7 @@ impl<M: Machines> Claim<M> {
                 );
             }
         }
+
         Ok(Report {
             condition: mark_of(store)?.unwrap_or(Condition::Down).into(),
             last_term: committed.last_term,
@@ -67,6 +69,7 @@ pub(super) fn describe(
             && cluster.awaits_promotion(learner.id)
             && replaced_by(&learner.peer_urls).is_none()
     };
+
     Report {
         group: group.id,
         member: group.member,

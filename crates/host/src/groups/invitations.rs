@@ -43,11 +43,13 @@ impl<M: Machines> Groups<M> {
         if hosts.contains(&0) || !hosts.contains(&self.engine.guard.host) {
             return self.create(id, hosts, founding); // returns the matching error
         }
+
         let creation = Some(Creation { group: id, founders: hosts.iter().copied().collect() });
         let origin = Origin { creation, ..Origin::default() };
         if self.engine.log.tombstone(id).is_none() {
             self.add_origin(id, founders(self.settings.token_id, id, hosts).id(), &origin)?;
         }
+
         let node = self.create(id, hosts, founding)?;
         // The member may be from an earlier call of `create`.
         self.engine.log.sync()?;
@@ -72,6 +74,7 @@ impl<M: Machines> Groups<M> {
         if self.engine.jobs.long.len() >= MAX_WAITING_JOBS {
             return;
         }
+
         let (own, is_founder) = (self.engine.guard.host, generation_of(invitation.member) == 0);
         // A founder begins with the keys of all its group's descendants, so it must start before any of them.
         let missed = invitation.origin.creation.clone().filter(|creation| {
@@ -82,6 +85,7 @@ impl<M: Machines> Groups<M> {
         let Some(Creation { group: first, founders }) = missed else {
             return self.queue_join(id, invitation);
         };
+
         self.in_unclaimed_job(id, move |groups| {
             let is_new = |cluster: Cluster| cluster.birth(own.into()).is_none();
             if is_founder && !Cluster::decode(&invitation.members).is_ok_and(is_new) {
@@ -154,6 +158,7 @@ impl<M: Machines> Groups<M> {
         if generation_of(member) == 0 {
             return;
         }
+
         self.in_job(id, move |claim| match claim.join(invitation) {
             Ok(()) | Err(Error::Stopped) => {}
             Err(Error::Removed { .. }) => log::warn!(
@@ -205,6 +210,7 @@ impl<M: Machines> Claim<M> {
         let rival = journal.ids_of(cluster.id()).find(|id| *id != self.id);
         drop(journal);
         let Some(rival) = rival else { return Ok(false) };
+
         if let Ok(node) = self.groups.started_node(rival)
             && let winner = node.cluster()
             && winner.id() == cluster.id()
@@ -223,6 +229,7 @@ impl<M: Machines> Claim<M> {
             });
             return Ok(true);
         }
+
         let Some(rival) = self.groups.try_claim(rival).filter(|_| has_had_leader(cluster)) else {
             return Ok(true);
         };

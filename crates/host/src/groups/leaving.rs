@@ -86,6 +86,7 @@ impl<M: Machines> Groups<M> {
             let has_failed = !self.runs(id) && !self.collisions.lock().contains_key(&id);
             return if has_failed { claim.begin_removal() } else { Ok(()) };
         }
+
         let is_done = |(node, replica): (_, Arc<_>)| is_alone_and_done(&node, &replica);
         // Check `runs` first, because a pause is recorded before the node ends.
         let stays =
@@ -94,6 +95,7 @@ impl<M: Machines> Groups<M> {
         let (true, Some(member), Some(cluster)) = (stays, member, claim.cluster_id()) else {
             return claim.begin_removal();
         };
+
         self.engine.guard.record.add_durably(vec![Kind::Leaving(member).about(id, cluster)])?;
         claim.begin_leaving();
         Ok(())
@@ -104,6 +106,7 @@ impl<M: Machines> Groups<M> {
         if matches!(self.node(id), Ok(_) | Err(Error::Down { .. })) {
             return Err(Error::NotRemoved { group: id });
         }
+
         let waiting = self.removed_member(id);
         claim.begin_removal()?;
         if let Some(RemovedMember { unapplied, .. }) = waiting {
@@ -167,11 +170,13 @@ impl<M: Machines> Groups<M> {
             };
             return Some(if may_start { Awaited::Restart } else { Awaited::Discard });
         };
+
         // Check `node.end()` first, because collisions and pauses are recorded before the node ends.
         let (has_ended, is_paused) = (node.end().is_some(), self.is_paused(id));
         if has_ended && self.collisions.lock().contains_key(&id) {
             return Some(Awaited::RenameChild);
         }
+
         let earlier = self.voters_that_need_a_majority(id);
         let leavers = self.leavers.read();
         let (leaver, vitals) = (leavers.members.get(&id)?, node.vitals());
@@ -185,6 +190,7 @@ impl<M: Machines> Groups<M> {
         if vitals.applied < known.max(leaver.covered).min(replica.log.last_index()) {
             return unless_stopped(Awaited::Apply);
         }
+
         let has_applied_log = replica.unapplied() == 0;
         // A lost peer counts as gone only once the log is applied, so that a rescue destroys no unapplied entries
         // (H18).
@@ -193,6 +199,7 @@ impl<M: Machines> Groups<M> {
                 || !self.engine.links.contains(host_of(member))
                 || has_applied_log && self.engine.guard.record.is_lost(host_of(member))
         };
+
         let (voters, cluster) = (self.awaited_voters(&node, &replica), node.cluster());
         let others = voters.iter().copied().filter(|id| *id != node.id() && !is_gone(*id));
         let left = others.clone().count() + usize::from(voters.contains(&node.id()));
@@ -200,12 +207,14 @@ impl<M: Machines> Groups<M> {
             0 => left > 0,
             count => 2 * left > count,
         };
+
         let is_released = leaver.knows_commits(&replica)
             || is_alone_and_done(&node, &replica)
             || vitals.is_quarantined && has_applied_log;
         if is_paused || may_have_majority && !is_released {
             return unless_stopped(Awaited::Majority { hosts: hosts_of(others) });
         }
+
         let hosts =
             hosts_of(leaver.needed_by.iter().copied().chain(earlier).filter(|id| !is_gone(*id)));
         (may_have_majority && !hosts.is_empty()).then_some(Awaited::EarlierRelease { hosts })
@@ -250,6 +259,7 @@ impl<M: Machines> Groups<M> {
             *next = due.next().unwrap_or(0);
             ids
         };
+
         let _delay = (!ids.is_empty()).then(|| self.engine.links.delay_flush());
         let mut ready = Vec::new();
         for id in ids {
@@ -261,6 +271,7 @@ impl<M: Machines> Groups<M> {
                 self.ask_peers(id, visits);
             }
         }
+
         if !ready.is_empty() {
             let groups = Arc::clone(self);
             self.engine.jobs.short.push(Box::new(move || {
@@ -282,11 +293,13 @@ impl<M: Machines> Groups<M> {
             }
             leaver.read.is_none() && leaver.read_index.is_none()
         });
+
         let Some((node, replica)) = self.started_member(id).filter(|_| is_due) else { return };
         if node.leader() == 0 {
             // A waiting read would exempt the member from the limit on elections (H8).
             return replica.endpoint.wake_if_dormant();
         }
+
         let read = node.read_index();
         if let Some(leaver) = self.leavers.write().members.get_mut(&id) {
             leaver.read = Some(read);
@@ -299,6 +312,7 @@ impl<M: Machines> Groups<M> {
         let Some(replica) = self.replica(id) else { return };
         let gone = self.leavers.read().members.get(&id).map(|leaver| leaver.gone.clone());
         let gone = gone.unwrap_or_default();
+
         let needs_votes = !gone.is_empty()
             && replica.unapplied() > 0
             && matches!(self.awaited(id), Some(Awaited::Majority { .. }));
@@ -327,6 +341,7 @@ impl<M: Machines> Groups<M> {
         // A member that is replaying its log may know neither its peers nor its history.
         let own = self.started_member(group).filter(|(node, replica)| !replica.is_replaying(node));
         let Some((node, replica)) = own else { return };
+
         let (cluster, from, proof) = (replica.endpoint.cluster_id(), node.id(), replica.proof());
         let deleted = self.deletion_of(&replica);
         let subject = if deleted.is_some() { Subject::LeavingDeleted } else { Subject::Leaving };
@@ -336,6 +351,7 @@ impl<M: Machines> Groups<M> {
         if deleted == Some(0) && history != 0 {
             self.deliver_note(Note { subject: Subject::Deleted, ..note });
         }
+
         let mut peers = self.awaited_voters(&node, &replica);
         peers.extend(node.cluster().learners().map(|learner| learner.id));
         // If the group has moved without this member, only other hosts may have a final proof. After a deletion, they
@@ -345,6 +361,7 @@ impl<M: Machines> Groups<M> {
             others.retain(|host| peers.iter().all(|peer| host_of(*peer) != *host));
             peers.extend(others.into_iter().map(u64::from));
         }
+
         for to in peers.into_iter().filter(|id| *id != from) {
             self.engine.links.send_note_with(Note { to, ..note }, Some(proof.clone()));
         }
@@ -375,6 +392,7 @@ impl<M: Machines> Groups<M> {
             drop(journal);
             return self.engine.links.send_note_with(note.answer(Subject::Gone), left);
         }
+
         // An earlier release stores no final proof, so the sender must stay until the local member has a read index.
         let leaves_too = note.subject == Subject::LeavingDeleted || self.is_leaving(group);
         let is_needed = proof.is_none() && leaves_too && self.needs_majority(group)
@@ -388,6 +406,7 @@ impl<M: Machines> Groups<M> {
     /// entry.
     fn voters_that_need_a_majority(&self, parent: u64) -> Vec<u64> {
         let Ok(node) = self.started_node(parent) else { return Vec::new() };
+
         let (record, cluster) = (&self.engine.guard.record, node.cluster());
         let may_return = |host| self.engine.links.contains(host) && !record.is_lost(host);
         let mut voters = Vec::from_iter(cluster.voters().map(|voter| voter.id));
@@ -395,6 +414,7 @@ impl<M: Machines> Groups<M> {
         if let Some(leaver) = self.leavers.read().members.get(&parent) {
             voters.retain(|id| !leaver.gone.contains(id));
         }
+
         let children =
             if voters.is_empty() { Vec::new() } else { record.journal().children(parent) };
         let mut nodes = children.into_iter().filter_map(|child| self.node(child).ok());
@@ -438,6 +458,7 @@ impl<M: Machines> Groups<M> {
             |own: &Arc<Replica>| own.endpoint.cluster_id() == cluster && own.accepts(proof);
         let Some(replica) = self.replica(group).filter(is_meant) else { return };
         let covered = replica.commit_covered(proof);
+
         if let Some(leaver) = self.leavers.write().members.get_mut(&group) {
             leaver.covered = leaver.covered.max(covered);
             if proof.is_final
@@ -470,6 +491,7 @@ impl<M: Machines> Groups<M> {
                 proof.clone_from(heard);
             }
         }
+
         let cluster = node.cluster();
         let was_alone = cluster.members().len() == 1 && cluster.removed().is_empty();
         (!was_alone && proof.end().0 > Group::FORK_INDEX)

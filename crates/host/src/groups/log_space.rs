@@ -51,6 +51,7 @@ impl<M: Machines> Groups<M> {
             (Some(_), false) => log::info!("the disk of host {host} has room again"),
             _ => {}
         }
+
         space.full_visits = is_full.then(|| space.full_visits.map_or(0, |visits| visits + 1));
         match space.full_visits {
             Some(visits) if visits.is_multiple_of(FULL_DISK_VISITS) => {
@@ -77,6 +78,7 @@ impl<M: Machines> Groups<M> {
         let (has_room, is_time) = (space.full_visits.is_none(), space.restart_pause == 0);
         let down = space.down.get_or_insert_with(|| self.ids().into_iter().collect());
         down.extend(ended);
+
         let (mut due, mut has_tried) = (Vec::new(), false);
         down.retain(|id| {
             let (is_down, is_urgent) = match self.started_node(*id).map(|node| node.end()) {
@@ -91,6 +93,7 @@ impl<M: Machines> Groups<M> {
             due.extend((is_urgent || may_fit).then_some(*id));
             is_down
         });
+
         if !due.is_empty()
             && let Some(permit) = space.restarts.try_acquire(1)
         {
@@ -114,6 +117,7 @@ impl<M: Machines> Groups<M> {
         if self.engine.log.live_bytes() <= budget {
             return;
         }
+
         let mut groups = Vec::new();
         for (node, replica) in self.started() {
             let (id, vitals) = (replica.group.id, node.vitals());
@@ -124,6 +128,7 @@ impl<M: Machines> Groups<M> {
                 groups.push((replica.log_bytes(), vitals.applied, node));
             }
         }
+
         let mut excess = groups.iter().map(|(bytes, ..)| bytes).sum::<u64>().saturating_sub(budget);
         groups.sort_by_key(|(bytes, ..)| Reverse(*bytes));
         for (bytes, applied, node) in groups.into_iter().take(MAX_COMPACTIONS) {

@@ -87,6 +87,7 @@ impl<M: Machines> Groups<M> {
             }
             Err(error) => !matches!(error, Error::Down { .. }),
         };
+
         let group = pending.group;
         let outcome = match pending.advance() {
             Ok(true) => Ok(()),
@@ -105,6 +106,7 @@ impl<M: Machines> Groups<M> {
         for group in std::mem::take(&mut *self.engine.scheduler.successors.lock()) {
             proposed.entry(group).or_default();
         }
+
         proposed.retain(|group, change| {
             let Some(node) = self.node(*group).ok().filter(|node| node.end().is_none()) else {
                 return false;
@@ -133,6 +135,7 @@ impl<R: Send + 'static> Move<R> {
             replaced_by(&member.peer_urls).is_some_and(|old| cluster.member(old).is_some())
         };
         let read_again = || Step::Reading(node.read_index());
+
         match &self.step {
             Step::Reading(read) if !read.is_ready() => return Ok(false),
             Step::Adding(change) if !change.is_ready() => return Ok(false),
@@ -147,12 +150,14 @@ impl<R: Send + 'static> Move<R> {
             Step::Replacing { .. } => return Ok(false), // the node has restarted, and applies its log
             Step::Reading(_) | Step::Adding(_) => {}
         }
+
         if let (Some(old), Some(new)) = (old, new)
             && replaced_by(&new.peer_urls) == Some(old.id)
         {
             self.step = Step::Replacing { old: old.id, successor: new.id };
             return Ok(false);
         }
+
         // The move may have been cancelled or completed since the last tick.
         if let Some((old, successor)) = self.requested
             && (cluster.is_removed(successor)
@@ -163,6 +168,7 @@ impl<R: Send + 'static> Move<R> {
             self.step = Step::Replacing { old, successor };
             return self.advance();
         }
+
         // The placeholder is never polled: the step is replaced below, or the move ends.
         let is_current = match std::mem::replace(&mut self.step, Step::Reading(pending().1)) {
             Step::Reading(read) => {
@@ -177,6 +183,7 @@ impl<R: Send + 'static> Move<R> {
             },
             Step::Replacing { .. } => false,
         };
+
         // If a member on `from` was already removed, this call repeats a completed move.
         let has_left = || cluster.removed().iter().any(|id| host_of(*id) == from);
         self.step = match (old.filter(|old| old.is_voter()), new) {

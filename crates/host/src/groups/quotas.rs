@@ -49,12 +49,14 @@ pub(super) fn plan(
         let candidates: Vec<_> = view.candidates.iter().copied().map(host_of).collect();
         classes.entry((&view.hosts, candidates)).or_default().push(view);
     }
+
     let mut plan = Plan::default();
     for class in classes.into_values() {
         if class.iter().any(|view| is_electing(view.group)) {
             plan.is_partial = true;
             continue;
         }
+
         // How many groups each host leads beyond its quota.
         let mut surplus: BTreeMap<u32, i64> =
             quotas(&class).map(|(host, quota)| (host, -quota)).collect();
@@ -62,6 +64,7 @@ pub(super) fn plan(
         for view in led() {
             *surplus.entry(host_of(view.leader)).or_default() += 1;
         }
+
         for &&GroupView { group, leader, term, ref candidates, .. } in led() {
             let taker = candidates.iter().copied().find(|voter| surplus[&host_of(*voter)] < 0);
             if let Some(to) = taker.filter(|_| surplus[&host_of(leader)] > 0 && !is_fixed(group)) {

@@ -80,6 +80,7 @@ impl<M: Machines> Groups<M> {
         }
         drop(table);
         self.engine.scheduler.unsettled.lock().extend(unsettled);
+
         let (destroyed, recorded): (Vec<_>, Vec<_>) =
             due.into_iter().partition(|(_, step)| *step == Step::Destroy);
         if !recorded.is_empty() || self.is_compaction_due() {
@@ -99,6 +100,7 @@ impl<M: Machines> Groups<M> {
                 }
             });
         }
+
         for (id, _) in destroyed {
             self.in_job(id, move |claim| {
                 if let Err(error) = claim.destroy() {
@@ -114,6 +116,7 @@ impl<M: Machines> Groups<M> {
         claims.retain(|claim| claim.due(Step::Decide).is_none() || claim.may_be_replaced());
         let due = |step| claims.iter().filter_map(|claim| claim.due(step)).collect::<Vec<_>>();
         let (decided, completed) = (due(Step::Decide), due(Step::Complete));
+
         let (record, visits) =
             (&self.engine.guard.record, self.delayed_visits.fetch_add(1, Relaxed));
         let steps = decided.len() + completed.len();
@@ -121,10 +124,12 @@ impl<M: Machines> Groups<M> {
             return Ok(());
         }
         self.delayed_visits.store(0, Relaxed);
+
         record.add_durably(
             decided.iter().filter_map(|group| self.proof_to_keep(group.id)).collect(),
         )?;
         record.change_removals(&decided, &completed)?;
+
         for group in decided.iter() {
             self.stop_for_removal(*group, Removal::Decided);
         }
@@ -132,6 +137,7 @@ impl<M: Machines> Groups<M> {
             self.set(group.id, None);
             log::info!("group {} was removed from host {}", group.id, self.engine.guard.host);
         }
+
         drop(claims);
         self.queue_removal_steps(&decided.iter().map(|group| group.id).collect());
         Ok(())
@@ -151,6 +157,7 @@ impl<M: Machines> Groups<M> {
             facts.push(Kind::Discarded(member).about(id, 0));
             members.push(group);
         }
+
         self.engine.guard.record.add_durably(facts)?;
         for group in members {
             self.stop_for_removal(group, Removal::Journaled);
@@ -185,6 +192,7 @@ impl<M: Machines> Groups<M> {
             Some(State::Removing(Removal::Journaled(replica))) => (None, replica.clone()),
             _ => (None, None),
         };
+
         drop(node.map(|node| node.request_shutdown(Duration::ZERO)));
         self.set(group.id, Some(Entry { group, state: State::Removing(removal(replica)) }));
         self.leavers.write().members.remove(&group.id);
@@ -213,6 +221,7 @@ impl<M: Machines> Claim<M> {
             drop(node.map(|node| node.request_shutdown(Duration::ZERO)));
             return false;
         };
+
         let verdict = store.state().ok().as_ref().and_then(stored_verdict);
         let Some(verdict @ Verdict::Diverged { .. }) = verdict else { return true };
         if node.is_some() {
@@ -235,6 +244,7 @@ impl<M: Machines> Claim<M> {
                 state.last_index <= applied || stored_verdict(&state).is_some()
             }),
         };
+
         if !has_caught_up && !self.groups.runs(self.id) {
             let (host, id) = (self.groups.engine.guard.host, self.id);
             log::warn!(
@@ -257,6 +267,7 @@ impl<M: Machines> Claim<M> {
     fn destroy(&self) -> Result<(), ApplyError> {
         let Groups { engine, machines, settings, .. } = &*self.groups;
         let Some(group) = self.due(Step::Destroy) else { return Ok(()) };
+
         let endpoint = engine.router.endpoints.write().remove(&group.id);
         drop(endpoint);
         match engine.log.remove_group(group.id) {
@@ -265,6 +276,7 @@ impl<M: Machines> Claim<M> {
         }
         settings.snapshots.destroy(group)?;
         machines.destroy(group.into())?;
+
         self.groups
             .set(group.id, Some(Entry { group, state: State::Removing(Removal::Destroyed) }));
         Ok(())

@@ -58,6 +58,7 @@ impl<M: Machines> Groups<M> {
         if let Some(caller) = earlier {
             caller.resolver.resolve(Err(Error::RescueInterrupted));
         }
+
         if self.check_running().is_err() {
             self.rescues.abandon();
         }
@@ -78,12 +79,14 @@ impl<M: Machines> Groups<M> {
             let answer = answer.filter(|_| call.is_some());
             self.rescues.answers.lock().extend(answer.map(|answer| (from, answer)));
         }
+
         if self.rescues.has_served_call.load(Relaxed)
             && let Some(mut served_call) = self.rescues.served_call.try_lock()
             && served_call.expire((self.engine.scheduler.clock)())
         {
             self.rescues.has_served_call.store(false, Relaxed);
         }
+
         if let Some(call) = call
             && let Some(permit) = self.rescues.advancing.try_acquire(1)
         {

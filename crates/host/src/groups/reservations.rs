@@ -36,6 +36,7 @@ impl<M: Machines> Groups<M> {
         if node.vitals().applied > 0 {
             return true;
         }
+
         match descriptor.filter(|descriptor| self.accepts(group, descriptor)) {
             None => {
                 self.tell_of_split(group, node.cluster().id(), node.leader());
@@ -93,6 +94,7 @@ impl<M: Machines> Groups<M> {
             reserved.remove(group);
         }
         drop(reserved);
+
         if ended.is_empty() {
             return;
         }

@@ -56,6 +56,7 @@ impl LazyFiles {
         if let Some(files) = &*files {
             return Ok(files.clone());
         }
+
         let opened = SnapshotFiles::open_with(&self.dir, Options::new().vfs(Arc::clone(&self.vfs)));
         Ok(files.insert(opened.map_err(|error| SnapshotError::Other(error.into()))?).clone())
     }

@@ -28,6 +28,7 @@ pub(super) fn missing_voters<R: Send + 'static>(
     if cluster.voters().next().is_none() && node.vitals().leader == 0 {
         return vec![host_of(own)]; // an empty member knows no voters, and has no leader to send it a snapshot
     }
+
     let has_ended = node.end().is_some() || node.vitals().is_quarantined;
     let followers = (node.vitals().role == Role::Leader).then(|| sound_followers(node, replica));
     let serves = |voter: u64| match &followers {
@@ -36,6 +37,7 @@ pub(super) fn missing_voters<R: Send + 'static>(
         Some(followers) => followers.contains(&voter),
         None => replica.endpoint.reaches(voter),
     };
+
     let mut hosts: Vec<_> =
         cluster.voters().filter(|voter| !serves(voter.id)).map(|voter| host_of(voter.id)).collect();
     hosts.sort_unstable();
@@ -75,6 +77,7 @@ impl<M: Machines> Groups<M> {
             log: engine.log.stats(),
             transport: engine.links.transport.stats(),
         };
+
         for id in ids {
             match self.status(id) {
                 Ok(GroupStatus { end: None, vitals, is_asleep, missing, .. }) => {
@@ -91,6 +94,7 @@ impl<M: Machines> Groups<M> {
                 Err(_) => {} // removed meanwhile
             }
         }
+
         status.down.extend(self.failed_leavers());
         status.down.sort_unstable();
         status

@@ -82,6 +82,7 @@ impl ServedCall {
             Some((last, _)) if request.number < *last => return None,
             _ => {}
         }
+
         let answer = self.answer(groups, request).unwrap_or_else(|error| {
             log::warn!("host {} cannot take part in a rescue: {error:?}", groups.engine.guard.host);
             interrupted()
@@ -100,16 +101,19 @@ impl ServedCall {
         if request.lost.iter().any(|host| answer.linked.contains(host)) {
             return Ok(answer); // the caller gives up
         }
+
         record.record_rescue_progress(&request.lost, request.stage.map(|_| request.stage()))?;
         if request.stage == Some(Stage::Complete.into()) {
             groups.engine.guard.handshakes.lock().end_restore();
         }
+
         self.carry_out(groups, &request.orders, &mut answer.removed)?;
         // Do this only once per round, because both calls look at many members.
         if request.report_from == Some(0) {
             groups.forget_marks()?;
             self.hold_stopped(groups)?;
         }
+
         let (mut next, mut bytes) = (request.report_from, 0);
         while bytes < page_bytes(groups.engine.links.transport.max_frame())
             && let Some(from) = next
@@ -133,6 +137,7 @@ impl ServedCall {
             answer.reports.extend(report);
             next = group.and_then(|group| group.id.checked_add(1));
         }
+
         groups.check_running()?; // a host that stops has an empty table
         (answer.more_from, answer.stage) = (next, groups.engine.guard.stage().into());
         answer.lost = record.lost().into_iter().collect();
@@ -175,6 +180,7 @@ impl ServedCall {
                 }
             }
         }
+
         if !booted.is_empty() {
             groups.engine.log.sync()?;
         }
@@ -205,6 +211,7 @@ impl ServedCall {
                 marked.push((claim, group));
             }
         }
+
         if !marked.is_empty() {
             groups.engine.log.sync()?;
         }
@@ -228,6 +235,7 @@ impl ServedCall {
                 Some(_) => {}
             }
         }
+
         if let Some(report) = self.held.get(&group) {
             return report.clone();
         }
@@ -261,6 +269,7 @@ impl ServedCall {
                 status.filter(|status| status.applied >= status.commit.max(vitals.commit))?;
             quorums = vec![status.voters, status.voters_outgoing];
         }
+
         let log = Arc::clone(&groups.replica(group.id)?.log);
         let last_index = log.last_index();
         let condition =

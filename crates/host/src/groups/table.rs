@@ -329,10 +329,12 @@ impl<M: Machines> Groups<M> {
         }
         drop(self.claims.lock()); // a caller of `claim` has now seen the flag, or waits on the condvar
         self.claim_ended.notify_all();
+
         let upkeep = self.upkeep.lock().take();
         let calls = self.calls.lock().take();
         drop((upkeep, calls)); // answers the callers that wait
         self.rescues.abandon();
+
         let stop = |(node, _): (NodeHandle<_>, _)| node.request_shutdown(Duration::ZERO);
         let stopping: Vec<_> = self.started().into_iter().map(stop).collect();
         if wait {

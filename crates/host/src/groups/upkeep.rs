@@ -62,12 +62,14 @@ impl<M: Machines> Groups<M> {
         let now = (engine.scheduler.clock)();
         let wakes = engine.scheduler.spare_wakes();
         engine.scheduler.fire_timers(now, wakes);
+
         if self.check_running().is_err() {
             return self.stop_nodes(false);
         }
         if let Err(error) = self.engine.log.check() {
             return self.engine.guard.fail(error.into()); // a sync outside the rounds has failed (H3)
         }
+
         let (round, last_round) = engine.scheduler.rounds.times(now);
         let is_stuck = engine.watchdog.is_stalled(now, timing.tick);
         engine.links.beat(now, Health { is_stuck, round, last_round, is_slow: self.is_slow(now) });
@@ -78,6 +80,7 @@ impl<M: Machines> Groups<M> {
             now + 2 * timing.election_timeout(),
         );
         engine.scheduler.elections.tick(now, timing.election_timeout());
+
         if !engine.guard.poll_probes(now) {
             self.take_invitations();
         }
@@ -107,6 +110,7 @@ impl<M: Machines> Groups<M> {
             hand_overs.filter_map(|call| self.advance_hand_over(call, now)).collect();
         self.engine.scheduler.elections.is_draining.store(!upkeep.hand_overs.is_empty(), Relaxed);
         self.take_transfer_requests();
+
         if now >= upkeep.next_moves {
             upkeep.next_moves = now + self.engine.links.timing.retry();
             let moves = std::mem::take(&mut upkeep.moves).into_iter();
@@ -116,6 +120,7 @@ impl<M: Machines> Groups<M> {
             let balances = std::mem::take(&mut upkeep.balances).into_iter();
             upkeep.balances = balances.filter_map(|call| self.advance_balance(call, now)).collect();
         }
+
         if now >= upkeep.next_visit {
             upkeep.next_visit = now + VISIT_INTERVAL;
             let unsettled = std::mem::take(&mut *self.engine.scheduler.unsettled.lock());

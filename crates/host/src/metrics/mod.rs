@@ -36,6 +36,7 @@ impl<M: Machines> Host<M> {
         let groups = self.inner();
         let ids = [("cluster_id", groups.token_id()), ("member_id", self.id().into())];
         let labels = HashMap::from(ids.map(|(label, id)| (label.to_owned(), format!("{id:x}"))));
+
         let (weak, stuck_threads) = (Arc::downgrade(groups), self.stuck_threads());
         let blank = page(&read(groups, &labels, 0), &labels);
         Metrics {
@@ -53,6 +54,7 @@ impl<M: Machines> Host<M> {
 
 fn read<M: Machines>(groups: &Groups<M>, labels: &Labels, stuck_threads: usize) -> Reading {
     let (engine, meters) = (&groups.engine, &groups.engine.meters);
+
     // Read the sums of the stopped nodes first, so that a node that stops meanwhile is not counted twice.
     let mut nodes = Nodes { counts: *meters.retired.lock(), ..Nodes::default() };
     for node in groups.nodes() {
@@ -70,11 +72,13 @@ fn read<M: Machines>(groups: &Groups<M>, labels: &Labels, stuck_threads: usize) 
             nodes.differing.extend(difference.members.is_empty().then_some(0));
         }
     }
+
     // A node that stops during this scan may go uncounted, and a counter that falls would be taken for a restart.
     for (count, reported) in nodes.counts.iter_mut().zip(&mut *meters.reported.lock()) {
         *reported = (*reported).max(*count);
         *count = *reported;
     }
+
     Reading {
         status: groups.host_status(stuck_threads),
         nodes,

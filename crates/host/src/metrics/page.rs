@@ -73,6 +73,7 @@ fn host(page: &mut MetricsPage<'_>, Reading { status, has_failed, .. }: &Reading
     ] {
         page.gauges(&format!("oarlock_host_{name}"), help, [], [([], value as u64)]);
     }
+
     for (name, help, value) in [
         ("cache_bytes", "Memory of the caches of entries.", status.memory.cache),
         ("backlog_bytes", "Memory of proposals and entries that wait.", status.memory.backlog),
@@ -80,6 +81,7 @@ fn host(page: &mut MetricsPage<'_>, Reading { status, has_failed, .. }: &Reading
     ] {
         page.gauges(&format!("oarlock_host_{name}"), help, [], [([], value)]);
     }
+
     for (name, help, value) in [
         ("deferrals", "Times that a new member was not accepted.", status.deferrals),
         ("passes", "Passes of all nodes.", status.passes),
@@ -99,6 +101,7 @@ fn nodes(
     }
     let help = "Syncs of the log: fewer than writes means that writers share them.";
     page.counters("oarlock_log_syncs_total", help, [], [([], status.syncs)]);
+
     let are_led = status.leaderless == 0 && !has_failed;
     for (name, help, value) in [
         ("etcd_server_has_leader", "Whether or not a leader exists.", are_led.into()),
@@ -107,6 +110,7 @@ fn nodes(
     ] {
         page.gauges(name, help, [], [([], value)]);
     }
+
     page.build_info();
     page.gauges(
         "oarlock_follower_stuck_seconds",

@@ -39,9 +39,11 @@ impl Backlog {
     pub(super) fn tick(&mut self, now: Instant, totals: Totals, has_turns: bool) -> usize {
         self.totals = totals;
         self.had_turns |= has_turns;
+
         let (start, before) = *self.period.get_or_insert((now, totals));
         let drained = (totals.drained - before.drained).min(MAX_BYTES as u64) as usize;
         self.limit = self.limit.map(|limit| limit.max(drained));
+
         if now >= start + PERIOD {
             if totals.drained < before.pushed {
                 self.limit = Some(drained.max(MIN_BYTES));
@@ -50,6 +52,7 @@ impl Backlog {
             }
             (self.period, self.had_turns) = (Some((now, totals)), false);
         }
+
         if self.limit.is_some() {
             self.busy_at = Some(now);
         }

@@ -156,12 +156,14 @@ impl Beats {
         } else if out.stalled_ticks.take().is_some() {
             (out.is_awaited, out.has_given_up) = (true, false); // the next stall may begin before the next tick
         }
+
         let due = out.next_tick.unwrap_or(now);
         if now < due {
             return false;
         }
         let interval = if self.is_up() { timing.tick } else { timing.retry() };
         out.next_tick = Some((due + interval).max(now + interval / 2));
+
         (out.is_awaited, out.silent_ticks) = (true, out.silent_ticks.saturating_add(1));
         out.stalled_ticks = out.stalled_ticks.map(|ticks| ticks.saturating_add(1));
         out.has_given_up = out.stalled_ticks >= Some(timing.election_ticks);
@@ -174,6 +176,7 @@ impl Beats {
         if !std::mem::take(&mut self.outgoing.lock().is_awaited) {
             return None;
         }
+
         let received = *self.received.lock();
         let out = &mut *self.outgoing.lock();
         if out.has_given_up {
@@ -182,12 +185,14 @@ impl Beats {
         if out.stalled_ticks.is_none() {
             out.reported = received;
         }
+
         let most = if self.is_up() { MAX_NOTICES.min(max_bytes / NOTICE_BYTES) } else { 0 };
         while out.sent.len() < most
             && let Some((_, notice)) = out.waiting.pop_first()
         {
             out.sent.push_back(notice);
         }
+
         out.number += 1;
         let notices = out.sent.iter().take(most).copied().collect();
         Some(Beat {
@@ -213,6 +218,7 @@ impl Beats {
             *received = Received { link: beat.link, ..Received::default() };
             self.peer_id.store(beat.link, Relaxed);
         }
+
         // Notices before `first_notice` were acknowledged by an earlier start of this host, whose members are gone.
         let known = received.notices.saturating_sub(beat.first_notice);
         let news =
@@ -232,6 +238,7 @@ impl Beats {
             out.peer_round = Duration::from_millis(beat.round_millis.into());
             out.is_peer_slow = beat.is_slow;
         }
+
         let Received { link, beat: number, notices } = beat.received;
         if out.has_given_up
             || link != self.id
@@ -239,6 +246,7 @@ impl Beats {
         {
             return is_other;
         }
+
         (out.acknowledged, out.silent_ticks) = (number, 0);
         let delivered = notices.saturating_sub(out.first_notice).min(out.sent.len() as u64);
         out.sent.drain(..delivered as usize);
@@ -247,6 +255,7 @@ impl Beats {
         if out.sent.is_empty() {
             out.sent.shrink_to_fit();
         }
+
         self.ups.fetch_add((!was_up).into(), Relaxed);
         self.is_up.store(true, Relaxed);
         is_other || !was_up

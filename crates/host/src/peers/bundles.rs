@@ -85,6 +85,7 @@ impl Bundles {
             log::debug!("the queue to host {} is full, so a message is dropped", self.host);
             return 0;
         }
+
         let len = row.encoded_len();
         let bytes = len + payloads.iter().map(|payload| payload.len() + 4).sum::<usize>();
         if self.size.replication + self.size.other + bytes > BUNDLE_BYTES.min(max_frame / 2)
@@ -97,6 +98,7 @@ impl Bundles {
             self.head.reserve(head);
             self.payloads.reserve(payloads);
         }
+
         row.append_to(&mut self.head, len);
         self.payloads.extend(payloads);
         self.shed = self.shed.max(Some(shed));

@@ -53,6 +53,7 @@ impl Catalog {
                 transport.query(host.into(), &self.urls, QUERY, Bytes::new(), QUERY_TIMEOUT);
             (self.answer, self.asked) = (answer.unwrap_or_default(), Some(Instant::now()));
         }
+
         let (groups, _) = self.answer.as_chunks::<8>().0.as_chunks::<2>();
         let found = groups.binary_search_by_key(&group.to_be_bytes(), |[group, _]| *group).ok()?;
         Some(u64::from_be_bytes(groups[found][1]))

@@ -265,13 +265,16 @@ impl Endpoint {
             }
             lost.extend(session.take_loss(link.as_deref()).then_some(member));
             overdue.extend(session.snapshot.take_if(|sent| sent.expire(link.as_deref(), now)));
+
             let outcome = session.snapshot.as_ref().map(|sent| sent.deadline);
             let slot = self.expire_idle_slot(session, now);
             due = [due, hello, outcome, slot].into_iter().flatten().min();
         }
+
         for sent in overdue {
             (sent.done)(Err(SnapshotSendError::NoAnswer));
         }
+
         if greeted.is_empty() && lost.is_empty() {
             return due;
         }
@@ -384,6 +387,7 @@ impl Endpoint {
         let mut peer = PeerInfo::new(from, greeting.cluster);
         (peer.incarnation, peer.hello) = (greeting.incarnation, greeting.hello);
         peer.max_frame = usize::try_from(greeting.max_frame).unwrap_or(usize::MAX);
+
         let checked = self.identity.check_dialler(peer.cluster, from, self.member()).map_err(
             |refusal| match refusal {
                 Refusal::WrongCluster { .. } => Refusal::rejected(
@@ -397,6 +401,7 @@ impl Endpoint {
             self.refuse(from, greeting.run, &refusal);
             return None;
         }
+
         let (id, now) = (self.run ^ greeting.run, (self.clock)());
         self.with_session(from, |session| session.admit(id, &link, now)).map(|()| id)
     }
@@ -454,6 +459,7 @@ impl Endpoint {
             Body::Snapshot(snapshot) => self.store_inline(from, row.session, snapshot, payloads),
             Body::SnapshotOutcome(outcome) => self.snapshot_ended(from, outcome),
         }
+
         self.wake(); // a session has begun, has ended, or is needed
         Ok(())
     }
@@ -488,6 +494,7 @@ impl Transport for Endpoint {
         if self.is_paused.load(Relaxed) {
             return done(Err(SnapshotSendError::Paused));
         }
+
         let scope = self.log_scope();
         let done = Box::new(move |outcome| {
             let _scope = scope.enter(); // on a thread of the transport

@@ -139,6 +139,7 @@ impl Links {
         let link = Arc::clone(self.hosts.write().entry(host).or_insert_with(link)); // before its first handshake
         *link.catalog.lock() = Catalog::at(&urls);
         self.touch();
+
         self.transport.add_peer(host.into(), &urls).inspect_err(|_| {
             self.hosts.write().retain(|known, _| !is_new || *known != host);
         })
@@ -224,6 +225,7 @@ impl Links {
                 );
                 self.change(host);
             }
+
             if link.beats.is_heard() {
                 link.questions.note_heard(now);
             }
@@ -232,6 +234,7 @@ impl Links {
             let beat = link.beats.poll(self.transport.max_frame() / 2);
             beats.extend(beat.map(|beat| (host, beat)));
         }
+
         let _delay = (!beats.is_empty()).then(|| self.delay_flush());
         for (host, beat) in beats {
             let row = Row { body: Some(Body::Beat(Box::new(beat))), ..Row::default() };
@@ -300,12 +303,14 @@ impl Links {
         if bundles.is_empty() {
             return;
         }
+
         // The message lane holds nothing back. Its queue drops the oldest heartbeats, which is better than a delay.
         let mut usage = UNLIMITED;
         if lane == Lane::Append {
             usage = self.transport.queue_usage(host.into(), lane).unwrap_or(UNLIMITED);
             link.budget.fit_queue(usage.max_bytes);
         }
+
         link.budget.release(bundles.forget_sent(usage));
         let envelopes = bundles.take(usage);
         if !envelopes.is_empty() {

@@ -127,6 +127,7 @@ impl Router {
             unwoken.entry(*host).or_insert(0);
             has_round
         });
+
         let (mut affected, share) = (Vec::new(), most.div_ceil(unwoken.len().max(1)));
         let mut has_ended = false;
         unwoken.retain(|host, next| {
@@ -144,6 +145,7 @@ impl Router {
             false
         });
         drop(unwoken);
+
         if has_ended {
             self.warm_up(); // for the dormant members, which the scan has skipped
         }
@@ -224,10 +226,12 @@ impl Router {
             links.push(from, (Lane::Message, Shed::First), &answer, Vec::new());
             return links.flush_unless_delayed();
         }
+
         let Some(Body::Hello(greeting)) = &row.body else { return };
         self.keep_note(from, &row, NoteBody { cluster: greeting.cluster, ..NoteBody::default() });
         let origin = greeting.origin.as_deref().cloned().unwrap_or_default();
         let members = if origin.is_renamed { &greeting.renamed_members } else { &greeting.members };
+
         let mut invitations = self.invitations.lock();
         if !members.is_empty()
             && greeting.encoded_len() <= MAX_INVITATION_BYTES
@@ -260,6 +264,7 @@ impl Handler for Router {
         let link = u32::try_from(peer.id).ok().and_then(|id| links.get(id));
         let link = link.ok_or_else(|| guard.refuse_unlisted(peer))?;
         let start = guard.admit(host(peer.id), peer.hello.clone())?;
+
         link.start.fetch_max(start, Relaxed);
         link.questions.note_connection();
         links.touch();
@@ -309,6 +314,7 @@ impl Handler for Router {
         if let Some(links) = self.links.upgrade() {
             links.read(host(from), |link| link.questions.note_snapshot());
         }
+
         let row =
             Row::decode(head).map_err(|error| Refusal::Protocol { reason: error.to_string() })?;
         let endpoint = self.endpoint(row.group, row.to).ok_or(Refusal::UnknownMember)?;
@@ -316,6 +322,7 @@ impl Handler for Router {
         let Some(Body::Snapshot(snapshot)) = row.body else {
             return Err(Refusal::Protocol { reason: "expected a snapshot".into() });
         };
+
         let take_slot = |taken| (taken < MAX_RECEIVING).then_some(taken + 1);
         self.receiving.fetch_update(Relaxed, Relaxed, take_slot).map_err(|_| Refusal::Busy)?;
         let store =

@@ -265,6 +265,7 @@ fn copy(payloads: &[Bytes]) -> Vec<Bytes> {
         [only] => return vec![Bytes::copy_from_slice(only)],
         _ => {}
     }
+
     let mut buffer = BytesMut::with_capacity(payloads.iter().map(Bytes::len).sum());
     let copy = |payload: &Bytes| {
         buffer.extend_from_slice(payload);

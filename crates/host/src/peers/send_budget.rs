@@ -108,6 +108,7 @@ impl SendBudget {
     pub(super) fn grant_turns(&self, woken: &mut Vec<Weak<dyn Owner>>) {
         let Turns { waiting, granted } = &mut *self.turns.lock();
         granted.retain(|(ticket, _)| ticket.strong_count() > 0);
+
         let free = self.free();
         let leaders = waiting.len() + granted.len();
         while granted.len() * TURN_BYTES < free
@@ -139,6 +140,7 @@ impl Endpoint {
         let mut tickets = self.tickets.lock();
         // The budget forgets a ticket when its turn expires, or when its host is removed.
         tickets.retain(|ticket| Arc::weak_count(ticket) > 0);
+
         let Some(ticket) = tickets.iter().find(|ticket| ticket.follower == follower) else {
             return free;
         };
@@ -155,6 +157,7 @@ impl Endpoint {
             let needed = if ticket.is_used.load(Relaxed) { reading } else { paused };
             needed.contains(&ticket.follower)
         });
+
         for &follower in paused {
             if tickets.iter().all(|ticket| ticket.follower != follower) {
                 let (owner, (allowance, is_used)) = (Weak::clone(&self.owner), Default::default());

@@ -83,6 +83,7 @@ impl Endpoint {
         if !self.jobs.is_idle() {
             *used = now;
         }
+
         let timeout = self.links.timing.election_timeout();
         let expires = *used + timeout * SLOT_TIMEOUTS.0;
         if now < expires {
@@ -103,29 +104,34 @@ impl Endpoint {
             let source = io::ErrorKind::NotConnected.into();
             return done(Err(SnapshotSendError::Unreachable { id: to, source }));
         };
+
         let slot = self.sessions.lock().get_mut(&to).and_then(|session| session.slot.take());
         let done: SnapshotDone = Box::new(move |outcome| {
             drop(slot);
             done(outcome);
         });
+
         let bytes = len.saturating_add(head.len() as u64);
         let number = self.snapshots_sent.fetch_add(1, Relaxed);
         let index = decode_snapshot(head.clone())
             .map_or(0, |message| message.get_snapshot().get_metadata().index);
         let descriptor = self.descriptor.at(index);
         let row = self.row(to, session, Body::Snapshot(Snapshot { number, head, descriptor }));
+
         if bytes > MAX_INLINE_BYTES.min(self.max_frame() as u64 / 2) {
             let envelope = SnapshotEnvelope::new(host_of(to).into(), row.encode_to_vec(), len);
             let is_for_voter =
                 self.sessions.lock().get(&to).is_some_and(|session| session.is_voter);
             return self.links.queue_snapshot(link, is_for_voter, (envelope, content, done));
         }
+
         let sent = SentSnapshot::new(number, &link, (self.clock)(), done);
         let earlier = self.sessions.lock().entry(to).or_default().snapshot.replace(Box::new(sent));
         self.touch();
         if let Some(sent) = earlier {
             (sent.done)(Err(SnapshotSendError::NoAnswer));
         }
+
         let Some(this) = self.this.upgrade() else { return };
         let charge = link.budget.charge(bytes as usize);
         self.jobs.spawn(JobKind::Read, move || {
@@ -192,6 +198,7 @@ impl Endpoint {
         if self.is_storing.swap(true, AcqRel) {
             return answer(self, Err(Refusal::Busy));
         }
+
         self.jobs.spawn(JobKind::Read, move || {
             let outcome =
                 this.store(from, session, snapshot, content.len() as u64, &mut &content[..]);
@@ -219,6 +226,7 @@ impl Endpoint {
                 "the group has forked since, or this host's state machines do not accept it yet",
             ));
         }
+
         self.apply_during_transfer(head.clone());
         handler.receive_snapshot(from, head, len, content)
     }

@@ -28,6 +28,7 @@ impl Endpoint {
                 liveness.silent.push(member);
                 continue;
             };
+
             let is_related = if leader == self.member() {
                 configuration.contains(member)
             } else {
@@ -42,12 +43,14 @@ impl Endpoint {
             if std::mem::replace(&mut session.announced, own) != own {
                 link.beats.announce(self.notice(member, own));
             }
+
             if !link.beats.is_up() {
                 liveness.silent.push(member);
             } else if own.is_some() && session.heard == announcement_on(link.beats.peer_id()) {
                 liveness.supporters.push(member);
             }
         }
+
         self.wakefulness.update(standing, &liveness.silent);
         liveness
     }

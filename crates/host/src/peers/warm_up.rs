@@ -99,6 +99,7 @@ impl Router {
         electing.retain(|(endpoint, until)| {
             now < *until && endpoint.upgrade().is_some_and(is_electing)
         });
+
         let Some(first) = next.or_else(|| std::mem::take(is_due).then_some(0)) else { return };
         let most = window.saturating_sub(electing.len()).min(window.div_ceil(TICKS_PER_WINDOW));
         let endpoints = self.endpoints.read();
@@ -107,11 +108,13 @@ impl Router {
             rest.by_ref().take(MAX_VISITS).filter(|endpoint| endpoint.wakefulness.is_dormant());
         let mut woken: Vec<_> = dormant.take(most).cloned().collect();
         *next = rest.next().map(|endpoint| endpoint.group);
+
         for endpoint in &woken {
             endpoint.wakefulness.set(Leadership::Electing);
         }
         electing.extend(woken.iter().map(|endpoint| (Arc::downgrade(endpoint), until)));
         drop((endpoints, warm_up));
+
         (self.batch)(&mut || {
             for endpoint in woken.drain(..) {
                 endpoint.wake();

@@ -54,6 +54,7 @@ impl Elections {
             granted.push(replica);
         }
         drop(slots);
+
         for replica in granted.iter().filter_map(Weak::upgrade) {
             replica.wake(Work::Pass);
         }
@@ -120,12 +121,14 @@ impl Candidacy {
             let mut until = elections.slow_until.lock();
             *until = standing.slow_until.max(*until);
         }
+
         if standing.leader != 0 || standing.has_unapplied_change {
             self.queries = 0;
             (self.next, self.is_eager) = (None, self.is_eager && standing.leader == 0);
             self.release(replica, true);
             return false;
         }
+
         let (own, configuration) = (replica.group.member, standing.configuration);
         let voters = configuration.voters();
         let is_voter = voters.contains(&own) || configuration.voters_outgoing().contains(&own);
@@ -164,6 +167,7 @@ impl Candidacy {
                 now + 2 * timing.tick + attempt / 2 * rank as u32
             }
         };
+
         self.next = Some((prospect, due));
         if self.queued != Some(due) {
             self.release(replica, false);
@@ -171,6 +175,7 @@ impl Candidacy {
         if now < due {
             return false;
         }
+
         if prospect == Prospect::Query {
             self.queries = self.queries.saturating_add(1);
             replica.endpoint.query_removal();
@@ -181,6 +186,7 @@ impl Candidacy {
                 return false;
             }
         }
+
         self.release(replica, false);
         (self.next, self.is_eager) = (Some((prospect, now + pause(self.queries))), false);
         prospect == Prospect::Campaign

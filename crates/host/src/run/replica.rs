@@ -205,6 +205,7 @@ impl Replica {
                 turns: WORKS.map(|_| Turn::running()),
                 memory: Mutex::default(),
             });
+
             Self {
                 group,
                 endpoint,
@@ -310,6 +311,7 @@ impl Replica {
                 self.endpoint.maintain((self.scheduler.clock)())
             });
         }
+
         let due = [timer.upkeep, self.candidacy.lock().due()]
             .into_iter()
             .flatten()
