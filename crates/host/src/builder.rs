@@ -204,20 +204,14 @@ impl HostBuilder {
     pub fn start<M: Machines>(self, machines: M) -> Result<Host<M>, Error> {
         let own = self.hosts.get(&self.id).filter(|_| self.id != 0);
         let urls = [own.ok_or_else(|| self.missing_id())?.clone()];
-        self.hosts
-            .iter()
-            .try_for_each(|(id, url)| check_peer_urls((*id).into(), std::slice::from_ref(url)))?;
-        let mut by_url = BTreeMap::new();
-        for (&second, url) in &self.hosts {
-            if let Some(first) = by_url.insert(url, second) {
-                return Err(Error::SameUrl { hosts: [first, second], url: url.clone() });
-            }
-        }
+        self.check_urls()?;
         warn_if_unspecified(self.id, &urls[0]);
 
-        let (workers, grain) = (self.workers, self.config.election_timeout() / 100);
-        let (listen, options) =
-            (self.listen.clone(), self.transport.clone().concurrent_snapshots(true));
+        let workers = self.workers;
+        let grain = self.config.election_timeout() / 100;
+        let grain = grain.clamp(Duration::from_millis(1), Duration::from_millis(10));
+        let listen = self.listen.clone();
+        let options = self.transport.clone().concurrent_snapshots(true);
         let (groups, transport) =
             self.open(machines, Mode::Threads, Arc::new(Instant::now), |identity| {
                 Ok(Arc::new(match listen {
@@ -226,16 +220,16 @@ impl HostBuilder {
                 }))
             })?;
 
-        let (threads, grain) =
-            (Threads::default(), grain.clamp(Duration::from_millis(1), Duration::from_millis(10)));
+        let threads = Threads::default();
         let started = threads.start(&groups, workers, grain);
         let router = Arc::clone(&groups.engine.router);
         if started.is_err() {
             groups.clear(); // so that the shutdown waits for no node
         }
+
+        // From here on, an error drops the host, which stops the threads.
         let host = Host::new(groups, Some(threads));
         started.map_err(Error::Thread)?;
-
         transport.start(router)?;
         Ok(host)
     }
@@ -262,6 +256,21 @@ impl HostBuilder {
 
     const fn missing_id(&self) -> Error {
         if self.id == 0 { Error::ZeroId } else { Error::UnknownHost { host: self.id } }
+    }
+
+    /// Checks that every URL can be dialled, and that no two hosts share one.
+    fn check_urls(&self) -> Result<(), Error> {
+        for (&id, url) in &self.hosts {
+            check_peer_urls(id.into(), std::slice::from_ref(url))?;
+        }
+
+        let mut by_url = BTreeMap::new();
+        for (&second, url) in &self.hosts {
+            if let Some(first) = by_url.insert(url, second) {
+                return Err(Error::SameUrl { hosts: [first, second], url: url.clone() });
+            }
+        }
+        Ok(())
     }
 
     /// Opens the log and its groups. Nothing runs yet.
@@ -312,13 +321,16 @@ impl HostBuilder {
             Some(on) => log.mmap(on),
             None => log,
         };
-        let (token_id, log) = (token_id(&token), log.open_or_create(dir.join("log"))?);
+        let token_id = token_id(&token);
+        let log = log.open_or_create(dir.join("log"))?;
         config.validate_log(log.max_batch())?;
 
         let restore = restore.as_deref();
         let record =
             mode.with_ids(|| Record::open(&log, id, token_id, trusts_directory, restore))?;
-        restore.map_or(Ok(()), |name| mode.with_ids(|| adopt_copy(&log, &record, name)))?;
+        if let Some(name) = restore {
+            mode.with_ids(|| adopt_copy(&log, &record, name))?;
+        }
         if record.stage() != Stage::Complete {
             log::warn!("host {id} runs on a copy of its directory, and waits for `Host::rescue`");
         }
@@ -353,18 +365,24 @@ impl HostBuilder {
 
         let mut others = hosts.iter().filter(|(host, _)| **host != id);
         let added = others.try_for_each(|(host, url)| groups.engine.add_host(*host, url));
-
-        // The caller's thread may belong to an async runtime, on which a state machine must not block to restore.
-        let reopen = || match mode {
-            Mode::Manual => groups.reopen(),
-            Mode::Threads => std::thread::scope(|scope| {
-                let thread = std::thread::Builder::new().name("oarlock-restore".into());
-                let reopening =
-                    thread.spawn_scoped(scope, || groups.reopen()).map_err(Error::Thread)?;
-                reopening.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-            }),
-        };
-        added.and_then(|()| reopen()).inspect_err(|_| groups.clear())?;
+        if let Err(error) = added.and_then(|()| reopen(&groups, mode)) {
+            groups.clear();
+            return Err(error);
+        }
         Ok((groups, transport))
     }
+}
+
+/// Starts the members that the log holds, and waits for that.
+fn reopen<M: Machines>(groups: &Arc<Groups<M>>, mode: Mode) -> Result<(), Error> {
+    if mode == Mode::Manual {
+        return groups.reopen();
+    }
+
+    // The caller's thread may belong to an async runtime, on which a state machine must not block to restore.
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("oarlock-restore".into());
+        let reopening = thread.spawn_scoped(scope, || groups.reopen()).map_err(Error::Thread)?;
+        reopening.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }

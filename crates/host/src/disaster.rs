@@ -50,7 +50,9 @@ impl<M: Machines> Host<M> {
         machine_level: u32,
         backup: &mut dyn SnapshotView,
     ) -> Result<NodeHandle<Output<M>>, Error> {
-        let (groups, id, hosts) = (self.inner(), self.id().into(), founders.into_iter().collect());
+        let groups = self.inner();
+        let id = self.id().into();
+        let hosts = founders.into_iter().collect();
         let empty = groups.first_cluster(group, &hosts)?;
         let levels = Levels::new(empty.levels().library, machine_level);
         let empty = empty.founded_at(levels);

@@ -61,7 +61,8 @@ impl Engine {
     /// Runs some passes, and sends their messages together. Returns whether any pass ran.
     pub(crate) fn pass(&self) -> bool {
         let mut passes = 0;
-        let (_turn, _delay) = (self.watchdog.enter(), self.links.delay_flush());
+        let _turn = self.watchdog.enter();
+        let _delay = self.links.delay_flush();
         batch_wakes(&mut || {
             let replicas = std::iter::from_fn(|| self.scheduler.queue(Work::Pass).pop());
             passes = replicas.take(PASSES_PER_TURN).map(|replica| replica.pass()).count();
@@ -72,7 +73,8 @@ impl Engine {
 
     /// Appends the batches of the waiting groups, and adds these groups to the round. Returns whether it added any.
     pub(crate) fn write(&self, round: &mut Round) -> bool {
-        let (before, mut bytes) = (round.replicas.len(), 0);
+        let before = round.replicas.len();
+        let mut bytes = 0;
         while bytes < ROUND_BYTES
             && let Some(replica) = self.scheduler.queue(Work::Write).pop()
         {
@@ -115,7 +117,9 @@ impl Engine {
     pub(crate) fn apply(&self, may_run: impl Fn(u64) -> bool) -> bool {
         let replica =
             self.scheduler.queue(Work::Apply).pop_first(|replica| may_run(replica.group.id));
-        replica.map(|replica| replica.apply()).is_some()
+        let Some(replica) = replica else { return false };
+        replica.apply();
+        true
     }
 
     /// Stops all work, and drops the queued work. The transport stops before the log is closed.

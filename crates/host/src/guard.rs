@@ -61,7 +61,8 @@ impl Guard {
             return;
         }
         failure.get_or_insert_with(|| {
-            let (host, dir) = (self.host, self.dir.display());
+            let host = self.host;
+            let dir = self.dir.display();
             log::error!("host {host} in {dir} has failed, and stops its groups: {error:?}");
             Arc::new(error)
         });
@@ -116,10 +117,8 @@ impl Guard {
                 Ok(Decision::Start) => return Ok(()),
                 // The timer thread normally ends the wait. The timeout is for a caller that runs on that thread.
                 Ok(_) => {
-                    may_wait = !self
-                        .handshakes_changed
-                        .wait_for(&mut handshakes, PROBE_TIMEOUT)
-                        .timed_out();
+                    let waited = self.handshakes_changed.wait_for(&mut handshakes, PROBE_TIMEOUT);
+                    may_wait = !waited.timed_out();
                 }
                 Err(_) => return Err(objection.unwrap_or(Error::Stopped)),
             }
@@ -142,7 +141,8 @@ impl Guard {
         }
         self.handshakes_changed.notify_all();
 
-        let (host, dir) = (self.host, self.dir.display());
+        let host = self.host;
+        let dir = self.dir.display();
         match outcome {
             HandshakeOutcome::Objects(found) if handshakes.must_give_way(peer, found) => {
                 if let Err(error) = self.record.mark(found, peer) {
@@ -215,10 +215,8 @@ impl HostGuard for Guard {
     }
 
     fn refused(&self, peer: u32, refusal: &Refusal) {
-        self.handle_outcome(
-            peer,
-            HandshakeOutcome::of_refusal(refusal, self.host, self.record.has_met(peer)),
-        );
+        let outcome = HandshakeOutcome::of_refusal(refusal, self.host, self.record.has_met(peer));
+        self.handle_outcome(peer, outcome);
     }
 
     fn unreachable(&self, peer: u32) {

@@ -67,14 +67,13 @@ impl HandshakeOutcome {
     /// check.
     pub(crate) fn of_refusal(refusal: &Refusal, host: u32, has_met: bool) -> Self {
         let Refusal::Rejected { reason } = refusal else { return Self::Silent };
-        let outcome = |found: Objection| {
-            let is_believed = reason.strip_prefix(&found.reason(host))? == UNDISPUTED || !has_met;
-            Some(if is_believed { Self::Objects(found) } else { Self::Disputes(found) })
-        };
-        [Objection::Wiped, Objection::RolledBack, Objection::Lost]
-            .into_iter()
-            .find_map(outcome)
-            .unwrap_or(Self::Silent)
+        for found in [Objection::Wiped, Objection::RolledBack, Objection::Lost] {
+            if let Some(suffix) = reason.strip_prefix(&found.reason(host)) {
+                let is_believed = suffix == UNDISPUTED || !has_met;
+                return if is_believed { Self::Objects(found) } else { Self::Disputes(found) };
+            }
+        }
+        Self::Silent
     }
 
     pub(crate) const fn objection(self) -> Option<Objection> {
@@ -156,7 +155,8 @@ impl Handshakes {
         let mut has_expired = false;
         for peer in self.peers.values_mut().filter(|peer| peer.outcome.is_none()) {
             if now >= *peer.deadline.get_or_insert(now + PROBE_TIMEOUT) {
-                (peer.outcome, has_expired) = (Some(HandshakeOutcome::Silent), true);
+                peer.outcome = Some(HandshakeOutcome::Silent);
+                has_expired = true;
             }
         }
         has_expired
@@ -191,13 +191,17 @@ impl Handshakes {
         let one_suffices = !self.has_members || found == Objection::RolledBack;
         // The first outcome for a peer has the same effect whether it arrives before or after the other handshakes.
         let is_first = self.peers.get(&by).is_some_and(|peer| peer.has_always_objected);
-        is_outvoted || one_suffices && (is_first || !self.has_majority())
+        if is_outvoted {
+            return true;
+        }
+        one_suffices && (is_first || !self.has_majority())
     }
 
     /// The answers for the admission of a founder, and the first objection among them.
     pub(crate) fn answers(&self, may_wait: bool) -> (Vec<Answer>, Option<Error>) {
-        let (mut objection, has_majority) = (None, self.has_majority());
-        let answer = |(&host, peer): (&u32, &Peer)| match peer.outcome {
+        let has_majority = self.has_majority();
+        let mut objection = None;
+        let answers = self.peers.iter().map(|(&host, peer)| match peer.outcome {
             None if may_wait && !self.has_members => Answer::Pending,
             None | Some(HandshakeOutcome::Silent) => Answer::Silent,
             Some(HandshakeOutcome::Admits) => Answer::Admits,
@@ -209,7 +213,7 @@ impl Handshakes {
                 objection.get_or_insert_with(|| found.error(host));
                 Answer::Remembers
             }
-        };
-        (self.peers.iter().map(answer).collect(), objection)
+        });
+        (answers.collect(), objection)
     }
 }

@@ -98,8 +98,8 @@ impl<M: Machines> Host<M> {
         group: u64,
         founders: impl IntoIterator<Item = u32>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
-        let created =
-            self.0.groups.create(group, &founders.into_iter().collect(), Founding::Called);
+        let founders = founders.into_iter().collect();
+        let created = self.0.groups.create(group, &founders, Founding::Called);
         created.map_err(|error| self.name_objection(error))
     }
 
@@ -115,11 +115,8 @@ impl<M: Machines> Host<M> {
         group: u64,
         founders: impl IntoIterator<Item = u32>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
-        let created = self.0.groups.create_everywhere(
-            group,
-            &founders.into_iter().collect(),
-            Founding::Called,
-        );
+        let founders = founders.into_iter().collect();
+        let created = self.0.groups.create_everywhere(group, &founders, Founding::Called);
         created.map_err(|error| self.name_objection(error))
     }
 
@@ -342,7 +339,8 @@ impl<M: Machines> Host<M> {
     /// The state and the counters of the host. This visits every group, and neither wakes nor waits for any.
     #[must_use]
     pub fn status(&self) -> HostStatus {
-        self.0.groups.host_status(self.stuck_threads()())
+        let count_stuck_threads = self.stuck_threads();
+        self.0.groups.host_status(count_stuck_threads())
     }
 
     /// Waits for at most `timeout` until the host has failed, and returns why: its log cannot be synced, its directory
@@ -364,14 +362,17 @@ impl<M: Machines> Host<M> {
 impl<M: Machines> Running<M> {
     fn shutdown(&self) {
         let mut is_stopped = self.is_stopped.lock();
-        if std::mem::replace(&mut *is_stopped, true) {
+        if *is_stopped {
             return;
         }
+        *is_stopped = true;
 
-        let (groups, host) = (&self.groups, self.groups.engine.guard.host);
+        let groups = &self.groups;
+        let host = self.groups.engine.guard.host;
         groups.stop_nodes(self.threads.is_some());
         groups.clear();
-        if !self.threads.as_ref().is_none_or(Threads::join) {
+        let have_ended = self.threads.as_ref().is_none_or(Threads::join);
+        if !have_ended {
             log::warn!("host {host} leaves threads behind that have not ended");
         }
 

@@ -106,6 +106,10 @@ impl Fact {
         Self { list, ..Kind::List(Hosts { ids: hosts.to_vec() }).about(0, 0) }
     }
 
+    const fn is_lone_proof(&self) -> bool {
+        self.kind.is_none() && !self.proof.is_empty()
+    }
+
     /// Whether this fact marks a member as leaving or paused. A version without a journal would mistake such a member
     /// for an ordinary one.
     pub(crate) const fn keeps_member(&self) -> bool {
@@ -151,16 +155,18 @@ pub(crate) struct Journal {
 
 impl Journal {
     pub(crate) fn read(store: &GroupStore) -> Result<Self, Error> {
-        let (reader, mut journal, mut lone_proofs) = (store.reader(), Self::default(), 0);
-        let (mut next, end) = (reader.first_index(), reader.last_index() + 1);
+        let reader = store.reader();
+        let mut journal = Self::default();
+        let mut lone_proofs = 0;
+        let mut next = reader.first_index();
+        let end = reader.last_index() + 1;
         while next < end {
             let entries = reader.entries(next, end, READ_BYTES).map_err(Error::Journal)?;
             next = entries.last().ok_or(Error::Foreign)?.index + 1;
             for entry in entries {
                 let data = Bytes::copy_from_slice(&entry.data); // its proofs share this buffer
                 let facts = Facts::decode(data).map_err(|_| Error::Foreign)?.facts;
-                let is_lone_proof = |fact: &&Fact| fact.kind.is_none() && !fact.proof.is_empty();
-                lone_proofs += facts.iter().filter(is_lone_proof).count();
+                lone_proofs += facts.iter().filter(|fact| fact.is_lone_proof()).count();
                 journal.add(facts);
             }
         }
@@ -179,9 +185,10 @@ impl Journal {
             let data = Facts { facts: chunk.to_vec() }.encode_to_vec().into();
             let index = store.reader().last_index() + 1;
             let entries = [Entry { index, term: 1, data, ..Entry::default() }];
-            match free_space {
-                true => store.append_from_reserve(&LogBatch::of(&entries))?,
-                false => store.append(&LogBatch::of(&entries))?,
+            if free_space {
+                store.append_from_reserve(&LogBatch::of(&entries))?;
+            } else {
+                store.append(&LogBatch::of(&entries))?;
             }
         }
         Ok(())
@@ -231,31 +238,30 @@ impl Journal {
     /// harmless.
     pub(crate) fn facts(&self) -> Vec<Fact> {
         let mut facts = Vec::new();
-        let mut add = |kind: Kind, group: u64, cluster: u64| facts.push(kind.about(group, cluster));
         for (&(cluster, group), &index) in &self.inherited {
-            add(Kind::Inherited(index), group, cluster);
+            facts.push(Kind::Inherited(index).about(group, cluster));
         }
         for (&(cluster, group), origin) in &self.origins {
-            add(Kind::Origin(origin.clone().into()), group, cluster);
+            facts.push(Kind::Origin(origin.clone().into()).about(group, cluster));
         }
         for &(cluster, group) in &self.booted {
-            add(Kind::Booted(()), group, cluster);
+            facts.push(Kind::Booted(()).about(group, cluster));
         }
 
         for (&group, &(member, cluster)) in &self.leaving {
-            add(Kind::Leaving(member), group, cluster);
+            facts.push(Kind::Leaving(member).about(group, cluster));
         }
         for (&group, &member) in &self.discarded {
-            add(Kind::Discarded(member), group, 0);
+            facts.push(Kind::Discarded(member).about(group, 0));
         }
         for (&group, &(pause, cluster)) in &self.pauses {
-            add(Kind::Pause(pause), group, cluster);
+            facts.push(Kind::Pause(pause).about(group, cluster));
         }
 
         for (&(group, cluster), hosts) in &self.undelivered {
-            add(Kind::Undelivered(true), group, cluster);
+            facts.push(Kind::Undelivered(true).about(group, cluster));
             if !hosts.is_empty() {
-                add(Kind::Unconfirmed(Hosts { ids: hosts.clone() }), group, cluster);
+                facts.push(Kind::Unconfirmed(Hosts { ids: hosts.clone() }).about(group, cluster));
             }
         }
 
@@ -289,7 +295,8 @@ impl Journal {
     }
 
     pub(crate) const fn note_compaction(&mut self, facts: usize) {
-        (self.stored, self.compacted) = (facts, facts);
+        self.stored = facts;
+        self.compacted = facts;
     }
 
     pub(crate) fn add(&mut self, facts: Vec<Fact>) {
@@ -325,15 +332,13 @@ impl Journal {
                 Some(Kind::Pause(pause)) if !pause.is_over => {
                     _ = self.pauses.insert(group, (pause, cluster));
                 }
-                Some(Kind::Pause(over))
-                    if self
-                        .pauses
-                        .get(&group)
-                        .is_some_and(|(pause, _)| pause.index == over.index) =>
-                {
-                    self.pauses.remove(&group);
+                Some(Kind::Pause(over)) => {
+                    let open = self.pauses.get(&group);
+                    if open.is_some_and(|(pause, _)| pause.index == over.index) {
+                        self.pauses.remove(&group);
+                    }
                 }
-                Some(Kind::Pause(_)) | None => {}
+                None => {}
             }
         }
     }

@@ -107,8 +107,8 @@ impl MemberJobs {
     /// Returns `false`, and drops the job, if the host has stopped.
     pub(crate) fn spawn(&self, kind: JobKind, job: impl FnOnce() + Send + 'static) -> bool {
         let is_long = matches!(kind, JobKind::Snapshot | JobKind::Fingerprint);
-        let (queue, permit) =
-            (if is_long { &self.jobs.long } else { &self.jobs.short }, self.enter());
+        let queue = if is_long { &self.jobs.long } else { &self.jobs.short };
+        let permit = self.enter();
         let scope = LogScope::current();
         queue.push(Box::new(move || {
             let _scope = scope.map(LogScope::enter);

@@ -105,6 +105,44 @@ struct Stored {
 }
 
 impl Stored {
+    /// Refuses the directory of another host or version. Unless it `is_trusted`, also refuses one that has a mark.
+    const fn check_directory(
+        &self,
+        host: u32,
+        token_id: u64,
+        is_trusted: bool,
+    ) -> Result<(), Error> {
+        if !matches!(self.version, RECORD_VERSION | KEEPING_VERSION) {
+            return Err(Error::Foreign);
+        }
+        if self.host != host {
+            return Err(Error::OtherHost { found: self.host });
+        }
+        if self.token_id != token_id {
+            return Err(Error::OtherToken);
+        }
+
+        match *self {
+            _ if is_trusted => Ok(()),
+            Self { outdated_by: by @ 1.., .. } => Err(Error::RolledBack { by }),
+            Self { wiped_by: by @ 1.., .. } => Err(Error::Wiped { by }),
+            Self { lost_by: by @ 1.., .. } => Err(Error::DeclaredLost { by }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Clears the marks that refuse the directory, and makes the last start an ancestor of a new one.
+    fn begin_start(&mut self) {
+        self.outdated_by = 0;
+        self.wiped_by = 0;
+        self.lost_by = 0;
+
+        self.lineage.truncate(LINEAGE - 1);
+        self.lineage.insert(0, self.start.nonce);
+        self.start.number = self.start.number.saturating_add(1);
+        self.start.nonce = random_id();
+    }
+
     fn binds_to_rescue(&self) -> bool {
         self.has_marks
             || self.stage() != Stage::Complete
@@ -278,21 +316,7 @@ impl Record {
 
         let is_trusted =
             is_trusted || restore.is_some_and(|name| stored.restore.as_deref() != Some(name));
-        match stored {
-            Stored { version, .. } if !matches!(version, RECORD_VERSION | KEEPING_VERSION) => {
-                return Err(Error::Foreign);
-            }
-            Stored { host: found, .. } if found != host => return Err(Error::OtherHost { found }),
-            Stored { token_id: found, .. } if found != token_id => return Err(Error::OtherToken),
-            Stored { outdated_by: by @ 1.., .. } if !is_trusted => {
-                return Err(Error::RolledBack { by });
-            }
-            Stored { wiped_by: by @ 1.., .. } if !is_trusted => return Err(Error::Wiped { by }),
-            Stored { lost_by: by @ 1.., .. } if !is_trusted => {
-                return Err(Error::DeclaredLost { by });
-            }
-            _ => {}
-        }
+        stored.check_directory(host, token_id, is_trusted)?;
 
         let mut journal = Journal::read(&store)?;
         journal.retain_kept(|id, member| {
@@ -307,12 +331,7 @@ impl Record {
             without_proofs: RwLock::default(),
         };
 
-        record.update(|Stored { start, lineage, outdated_by, wiped_by, lost_by, .. }| {
-            (*outdated_by, *wiped_by, *lost_by) = (0, 0, 0);
-            lineage.truncate(LINEAGE - 1);
-            lineage.insert(0, start.nonce);
-            (start.number, start.nonce) = (start.number.saturating_add(1), random_id());
-        })?;
+        record.update(Stored::begin_start)?;
         Ok(record)
     }
 
@@ -348,26 +367,29 @@ impl Record {
     /// Adds facts to the journal. They are durable before anything that any group appends later.
     pub(crate) fn add(&self, facts: Vec<Fact>) -> Result<(), Error> {
         let (store, _) = &mut *self.state.lock();
-        Journal::write(store, &facts, false).map(|()| self.journal.write().add(facts))
+        Journal::write(store, &facts, false)?;
+        self.journal.write().add(facts);
+        Ok(())
     }
 
     /// Adds facts to the journal, and returns when they are durable. After an error, they may or may not be durable.
     pub(crate) fn add_durably(&self, facts: Vec<Fact>) -> Result<(), Error> {
-        if !facts.is_empty() {
-            let (store, stored) = &mut *self.state.lock();
-            let keeps = facts.iter().any(Fact::keeps_member);
-            let version = if keeps { KEEPING_VERSION } else { stored.version };
-
-            if version != stored.version {
-                let metadata = Some(Stored { version, ..stored.clone() }.encode_to_vec().into());
-                store.append_from_reserve(&LogBatch { metadata, ..LogBatch::default() })?;
-            }
-
-            Journal::write(store, &facts, true)?;
-            store.sync()?;
-            stored.version = version;
-            self.journal.write().add(facts);
+        if facts.is_empty() {
+            return Ok(());
         }
+
+        let (store, stored) = &mut *self.state.lock();
+        let keeps = facts.iter().any(Fact::keeps_member);
+        let version = if keeps { KEEPING_VERSION } else { stored.version };
+        if version != stored.version {
+            let metadata = Some(Stored { version, ..stored.clone() }.encode_to_vec().into());
+            store.append_from_reserve(&LogBatch { metadata, ..LogBatch::default() })?;
+        }
+
+        Journal::write(store, &facts, true)?;
+        store.sync()?;
+        stored.version = version;
+        self.journal.write().add(facts);
         Ok(())
     }
 
@@ -378,7 +400,9 @@ impl Record {
         // again.
         self.journal.write().forget(|group| log.tombstone(group).is_some());
         let facts = self.journal.read().facts();
-        Journal::rewrite(store, &facts).map(|()| self.journal.write().note_compaction(facts.len()))
+        Journal::rewrite(store, &facts)?;
+        self.journal.write().note_compaction(facts.len());
+        Ok(())
     }
 
     pub(crate) fn has_journal(&self) -> bool {
@@ -420,13 +444,14 @@ impl Record {
 
     pub(crate) fn hello(&self, peer: u32) -> Bytes {
         let stored @ Stored { start, peers, lineage, lost, stage, .. } = &self.state.lock().1;
-        let is_named = |(rank, host): &(usize, &u32)| *rank < LOST_IN_HELLO || **host == peer;
+        let ranked = lost.iter().rev().enumerate();
+        let named = ranked.filter(|(rank, host)| *rank < LOST_IN_HELLO || **host == peer);
         let hello = Hello {
             version: PROTOCOL_VERSION,
             start: *start,
             yours: peers.get(&peer).copied(),
             lineage: lineage.clone(),
-            lost: lost.iter().rev().enumerate().filter(is_named).map(|(_, host)| *host).collect(),
+            lost: named.map(|(_, host)| *host).collect(),
             stage: *stage,
             restore: stored.restore_id(),
             reads_proofs: true,
@@ -449,12 +474,14 @@ impl Record {
             let own = if hello.lost.contains(host) { Err(Objection::Lost) } else { own };
             let theirs = if lost.contains(&peer) { Err(Objection::Lost) } else { theirs };
 
-            if own.and(theirs).is_ok() {
+            let have_passed = own.is_ok() && theirs.is_ok();
+            let mut is_restoring = false;
+            if have_passed {
                 peers.insert(peer, hello.start);
                 stored.add_lost(&hello.lost);
                 stored.note_release(peer, hello);
+                is_restoring = stored.hear_stage(hello);
             }
-            let is_restoring = own.and(theirs).is_ok() && stored.hear_stage(hello);
             Checked { own, theirs: theirs.map(|()| hello.start.number), is_restoring }
         })
     }
@@ -515,7 +542,8 @@ impl Record {
     /// it (H19).
     pub(crate) fn begin_restore(&self, restore: &str) -> Result<(), Error> {
         self.update(|stored| {
-            (stored.restore, stored.stage) = (Some(restore.into()), Stage::Rescuing.into());
+            stored.restore = Some(restore.into());
+            stored.stage = Stage::Rescuing.into();
             stored.start.birth = random_id();
             stored.peers.clear();
         })

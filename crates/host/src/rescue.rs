@@ -71,6 +71,12 @@ struct Exchange {
     heard: Instant,
 }
 
+impl Exchange {
+    const fn new(now: Instant) -> Self {
+        Self { number: 0, orders: Vec::new(), report_from: None, open: None, heard: now }
+    }
+}
+
 impl Call {
     pub(crate) fn new(
         engine: &Engine,
@@ -78,7 +84,8 @@ impl Call {
         named: BTreeSet<u32>,
         deadline: Instant,
     ) -> Self {
-        let (now, banned) = ((engine.scheduler.clock)(), engine.guard.record.lost());
+        let now = (engine.scheduler.clock)();
+        let banned = engine.guard.record.lost();
         let grace = if named.is_subset(&banned) { 0 } else { GRACE_TIMEOUTS };
         Self {
             id: engine.scheduler.mode.with_ids(random_id),
@@ -122,7 +129,9 @@ impl Call {
             self.begin_round(engine)?;
         }
 
-        answers.into_iter().try_for_each(|(from, answer)| self.take(from, answer, now))?;
+        for (from, answer) in answers {
+            self.take(from, answer, now)?;
+        }
         if self.hosts.values().any(|exchange| exchange.report_from.is_some()) {
             return self.ask(engine).map(|()| None);
         }
@@ -156,25 +165,20 @@ impl Call {
         if self.rounds == 0 {
             self.check_named(engine)?;
             let asked = engine.links.ids().into_iter().chain([engine.guard.host]);
-            let exchange = || Exchange {
-                number: 0,
-                orders: Vec::new(),
-                report_from: None,
-                open: None,
-                heard: self.began,
-            };
             self.hosts = asked
                 .filter(|host| !self.judge.lost.contains(host))
-                .map(|host| (host, exchange()))
+                .map(|host| (host, Exchange::new(self.began)))
                 .collect();
         }
 
         let now = (engine.scheduler.clock)();
         for (host, exchange) in &mut self.hosts {
             exchange.orders = self.round.orders.remove(host).unwrap_or_default();
-            (exchange.report_from, exchange.heard) = (Some(0), now);
+            exchange.report_from = Some(0);
+            exchange.heard = now;
         }
-        (self.next_round, self.stage) = (None, Stage::Complete);
+        self.next_round = None;
+        self.stage = Stage::Complete;
         Ok(())
     }
 
@@ -198,17 +202,21 @@ impl Call {
     }
 
     fn take(&mut self, from: u32, answer: Answer, now: Instant) -> Result<(), Error> {
-        let is_awaited = |exchange: &&mut Exchange| {
-            exchange.open.is_some() && (self.id, exchange.number) == (answer.call, answer.number)
-        };
-        let Some(exchange) = self.hosts.get_mut(&from).filter(is_awaited) else { return Ok(()) };
+        let Some(exchange) = self.hosts.get_mut(&from) else { return Ok(()) };
+        let is_awaited =
+            exchange.open.is_some() && answer.call == self.id && answer.number == exchange.number;
+        if !is_awaited {
+            return Ok(());
+        }
+
         exchange.heard = now;
         match answer.outcome() {
             Outcome::Working => return Ok(()),
             Outcome::Interrupted => return Err(Error::RescueInterrupted),
             Outcome::Done => {}
         }
-        (exchange.number, exchange.open) = (exchange.number + 1, None);
+        exchange.number += 1;
+        exchange.open = None;
         if exchange.orders.is_empty() {
             exchange.report_from = answer.more_from;
         }
@@ -272,13 +280,15 @@ impl Call {
 
     fn conclude_plan(&mut self, is_overdue: bool) -> Option<RescuePlan> {
         self.round.keep_only_probes();
-        if !self.round.orders.is_empty() || !self.round.busy.is_empty() && !is_overdue {
+        let awaits_busy = !self.round.busy.is_empty() && !is_overdue;
+        if !self.round.orders.is_empty() || awaits_busy {
             return None;
         }
 
         let Round { rescues, refused, busy, .. } = &mut self.round;
         refused.extend(busy.iter().map(|&(group, host)| (group, Obstacle::Busy { host })));
-        let (rescues, refused) = (std::mem::take(rescues), self.round.take_refused());
+        let rescues = std::mem::take(rescues);
+        let refused = self.round.take_refused();
         Some(self.judge.plan(rescues, refused))
     }
 
@@ -295,7 +305,8 @@ impl Call {
         }
 
         // Hosts defer the children of a parent that was not rescued, so those children may never rejoin.
-        let has_rejoined = rejoining.is_empty() || is_overdue && !refused.is_empty();
+        let may_never_rejoin = is_overdue && !refused.is_empty();
+        let has_rejoined = rejoining.is_empty() || may_never_rejoin;
         let have_leaders = unsettled.is_empty() && electing.is_empty() && stalled.is_empty();
         let is_quiet = have_leaders && has_rejoined && orders.is_empty();
         self.settled_rounds = if unsettled.is_empty() { self.settled_rounds + 1 } else { 0 };

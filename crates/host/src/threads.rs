@@ -61,7 +61,8 @@ struct Activity {
 
 impl Pool {
     fn spawn(&mut self) -> io::Result<()> {
-        let (serve, activity) = (Arc::clone(&self.serve), Arc::<Activity>::default());
+        let serve = Arc::clone(&self.serve);
+        let activity = Arc::<Activity>::default();
         let own = Arc::clone(&activity);
         let handle = thread::Builder::new().name(self.name.into()).spawn(move || {
             let count = || _ = own.turns.fetch_add(1, Relaxed);
@@ -88,9 +89,8 @@ impl Pool {
             } else if now - seen.1 >= self.patience && !activity.is_replaced.load(Relaxed) {
                 let activity = Arc::clone(activity);
                 // If no thread can be started, the next tick tries again.
-                activity
-                    .is_replaced
-                    .store(self.stuck() < self.spares && self.spawn().is_ok(), Relaxed);
+                let is_replaced = self.stuck() < self.spares && self.spawn().is_ok();
+                activity.is_replaced.store(is_replaced, Relaxed);
             }
         }
     }
@@ -112,36 +112,20 @@ impl Threads {
         workers: usize,
         grain: Duration,
     ) -> io::Result<()> {
-        let pool = |name,
-                    size,
-                    (patience, spares),
-                    wait: fn(&Engine) -> bool,
-                    turn: fn(&Engine) -> bool| {
-            let groups = Arc::clone(groups);
-            let serve = Arc::new(move |begin: &dyn Fn()| {
-                let is_open = wait(&groups.engine);
-                if is_open {
-                    let _scope = groups.engine.log_scope(0).enter();
-                    begin();
-                    turn(&groups.engine);
-                }
-                is_open
-            });
-            let mut pools = self.pools.lock();
-            let mut pool = Pool { name, serve, patience, spares, threads: Vec::new() };
-            let spawned = (0..size).try_for_each(|_| pool.spawn());
-            pools.push(pool);
-            spawned
-        };
-        let (fixed, elastic) = ((Duration::MAX, 0), (PATIENCE, MAX_SPARES));
-        pool(
+        let fixed = (Duration::MAX, 0);
+        let elastic = (PATIENCE, MAX_SPARES);
+        let slow = (LONG_JOB_PATIENCE, MAX_LONG_JOB_SPARES);
+
+        self.start_pool(
+            groups,
             "oarlock-worker",
             workers,
             fixed,
             |engine| engine.scheduler.queue(Work::Pass).wait(PASSES_PER_TURN),
             Engine::pass,
         )?;
-        pool(
+        self.start_pool(
+            groups,
             "oarlock-writer",
             1,
             fixed,
@@ -151,22 +135,24 @@ impl Threads {
                 engine.write(&mut round) && engine.sync(&mut round)
             },
         )?;
-        pool(
+        self.start_pool(
+            groups,
             "oarlock-apply",
             workers,
             elastic,
             |engine| engine.scheduler.queue(Work::Apply).wait(1),
             |engine| engine.apply(|_| true),
         )?;
-        pool(
+        self.start_pool(
+            groups,
             "oarlock-job",
             2,
             elastic,
             |engine| engine.jobs.short.wait(1),
             |engine| run_job(&engine.jobs.short),
         )?;
-        let slow = (LONG_JOB_PATIENCE, MAX_LONG_JOB_SPARES);
-        pool(
+        self.start_pool(
+            groups,
             "oarlock-long-job",
             2,
             slow,
@@ -174,10 +160,45 @@ impl Threads {
             |engine| run_job(&engine.jobs.long),
         )?;
 
-        let (groups, pools, (stop, stopping)) =
-            (Arc::clone(groups), Arc::clone(&self.pools), channel());
+        self.start_timer(groups, grain)
+    }
+
+    /// Starts `size` threads, each of which runs a `turn` whenever `wait` returns `true`.
+    fn start_pool<M: Machines>(
+        &self,
+        groups: &Arc<Groups<M>>,
+        name: &'static str,
+        size: usize,
+        (patience, spares): (Duration, usize),
+        wait: fn(&Engine) -> bool,
+        turn: fn(&Engine) -> bool,
+    ) -> io::Result<()> {
+        let groups = Arc::clone(groups);
+        let serve = Arc::new(move |begin: &dyn Fn()| {
+            let is_open = wait(&groups.engine);
+            if is_open {
+                let _scope = groups.engine.log_scope(0).enter();
+                begin();
+                turn(&groups.engine);
+            }
+            is_open
+        });
+
+        // The pool is kept after an error too, so that the shutdown joins the threads that did start.
+        let mut pools = self.pools.lock();
+        let mut pool = Pool { name, serve, patience, spares, threads: Vec::new() };
+        let spawned = (0..size).try_for_each(|_| pool.spawn());
+        pools.push(pool);
+        spawned
+    }
+
+    fn start_timer<M: Machines>(&self, groups: &Arc<Groups<M>>, grain: Duration) -> io::Result<()> {
+        let groups = Arc::clone(groups);
+        let pools = Arc::clone(&self.pools);
+        let (stop, stopping) = channel();
         let timer = thread::Builder::new().name("oarlock-timer".into()).spawn(move || {
-            let (mut pause, mut passes) = (grain, 0);
+            let mut pause = grain;
+            let mut passes = 0;
             while stopping.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 // These wakeups are most of a host's processor time while all its groups are quiesced.
                 let before = std::mem::replace(&mut passes, groups.engine.passes.load(Relaxed));
@@ -208,14 +229,17 @@ impl Threads {
         let timer = self.timer.lock().take().map(|(_, timer)| timer);
         let pools = std::mem::take(&mut *self.pools.lock());
         let threads = pools.into_iter().flat_map(|pool| pool.threads).map(|thread| thread.handle);
-        let (me, deadline) = (thread::current().id(), Instant::now() + JOIN_TIMEOUT);
-        let join = |thread: JoinHandle<()>| {
+
+        let me = thread::current().id();
+        let deadline = Instant::now() + JOIN_TIMEOUT;
+        let mut have_ended = true;
+        for thread in threads.chain(timer) {
             while thread.thread().id() != me && !thread.is_finished() && Instant::now() < deadline {
                 thread::sleep(Duration::from_millis(1));
             }
-            thread.is_finished() && thread.join().is_ok()
-        };
-        threads.chain(timer).map(join).fold(true, |all, ended| all & ended)
+            have_ended &= thread.is_finished() && thread.join().is_ok();
+        }
+        have_ended
     }
 }
 

@@ -22,15 +22,16 @@ impl<M: Machines> Groups<M> {
         // A member that is replaying its log has an outdated member list. The group then checks for a duplicate itself,
         // after the read below.
         let is_current = self.replica(group).is_some_and(|replica| !replica.is_replaying(&node));
-        if host == self.engine.guard.host
-            || is_current && member_on(&node.cluster(), host).is_some()
-        {
+        let is_own = host == self.engine.guard.host;
+        if is_own || (is_current && member_on(&node.cluster(), host).is_some()) {
             return Err(Error::HasMember { group, host });
         }
 
         // Do a linearizable read first: a lagging member may not know which generations already have tombstones.
         let (resolver, added) = pending();
-        let (mut read, mut change, mut resolver) = (Some(node.read_index()), None, Some(resolver));
+        let mut read = Some(node.read_index());
+        let mut change = None;
+        let mut resolver = Some(resolver);
         self.register_call(move |_, _| {
             let outcome = match read.take_if(|read| read.is_ready()).map(Pending::wait) {
                 Some(Ok(_)) => {

@@ -48,10 +48,16 @@ struct PlanState {
 impl<M: Machines> Groups<M> {
     pub(crate) fn balance_leaders(&self, timeout: Duration) -> Pending<(), Error> {
         let (resolver, balanced) = pending();
-        let (planning, waiting, begun, state, failed) = Default::default();
-        let (next_plan, deadline) = (self.after(Duration::ZERO), self.after(timeout));
-        let balance =
-            Balance { planning, next_plan, waiting, begun, state, failed, deadline, resolver };
+        let balance = Balance {
+            planning: None,
+            next_plan: self.after(Duration::ZERO),
+            waiting: Vec::new(),
+            begun: Vec::new(),
+            state: PlanState::default(),
+            failed: BTreeSet::new(),
+            deadline: self.after(timeout),
+            resolver,
+        };
         if let Some(upkeep) = &mut *self.upkeep.lock() {
             upkeep.balances.push(balance);
         }
@@ -72,16 +78,16 @@ impl<M: Machines> Groups<M> {
                 return None;
             }
             is_over |= transfers.is_empty() && !state.awaits_election;
-            (call.waiting, call.state) = (transfers, state);
+            call.state = state;
+            call.waiting = transfers;
             call.waiting.reverse();
             call.next_plan = now + self.pause_between_searches();
         }
 
         if is_over {
             let open = call.waiting.iter().chain(call.begun.iter().map(|(transfer, _)| transfer));
-            call.failed.extend(
-                open.map(|transfer| transfer.group).chain(call.state.leaderless.into_keys()),
-            );
+            call.failed.extend(open.map(|transfer| transfer.group));
+            call.failed.extend(call.state.leaderless.into_keys());
             let groups = call.failed.into_iter().collect();
             call.resolver.resolve(Err(Error::NotBalanced { groups }));
             return None;
@@ -98,15 +104,14 @@ impl<M: Machines> Groups<M> {
         let _delay = self.engine.links.delay_flush(); // the requests share bundles
         call.begun.retain(|(transfer, until)| {
             let has_moved = self.poll_transfer(transfer, now < *until);
-            call.failed.extend((has_moved == Some(false)).then_some(transfer.group));
+            if has_moved == Some(false) {
+                call.failed.insert(transfer.group);
+            }
             has_moved.is_none()
         });
 
-        if call.begun.is_empty()
-            && call.waiting.is_empty()
-            && call.planning.is_none()
-            && now >= call.next_plan
-        {
+        let is_idle = call.begun.is_empty() && call.waiting.is_empty() && call.planning.is_none();
+        if is_idle && now >= call.next_plan {
             let tried = std::mem::take(&mut call.state.tried);
             let state = PlanState { tried, ..call.state.clone() };
             call.planning = Some(self.search(move |groups| groups.plan_balance(state, now, until)));
@@ -118,11 +123,11 @@ impl<M: Machines> Groups<M> {
     /// whether the planned member leads.
     fn poll_transfer(&self, transfer: &Transfer, has_time: bool) -> Option<bool> {
         let &Transfer { group, leader, term, to } = transfer;
-        let (Ok(node), Some(replica)) = (self.node(group), self.replica(group)) else {
-            return Some(false);
-        };
+        let Ok(node) = self.node(group) else { return Some(false) };
+        let Some(replica) = self.replica(group) else { return Some(false) };
         let vitals = node.vitals();
-        if !has_time || vitals.term != term && vitals.leader != 0 {
+        let has_new_leader = vitals.term != term && vitals.leader != 0;
+        if !has_time || has_new_leader {
             return Some(vitals.leader == to);
         }
 
@@ -144,11 +149,11 @@ impl<M: Machines> Groups<M> {
 
     /// Begins a transfer, unless the request is outdated, or would wake the group in vain.
     fn transfer_leader(&self, group: u64, term: u64, to: u64) {
-        let (Ok(node), Some(replica)) = (self.node(group), self.replica(group)) else { return };
+        let Ok(node) = self.node(group) else { return };
+        let Some(replica) = self.replica(group) else { return };
         let vitals = node.vitals();
-        if (vitals.role, vitals.term) == (Role::Leader, term)
-            && sound_followers(&node, &replica).contains(&to)
-        {
+        let leads_in_term = vitals.role == Role::Leader && vitals.term == term;
+        if leads_in_term && sound_followers(&node, &replica).contains(&to) {
             drop(node.transfer_leader(to)); // the asking member sees the outcome
         }
     }
@@ -163,9 +168,12 @@ impl<M: Machines> Groups<M> {
         let linked = self.engine.links.linked();
         let mut slow =
             Vec::from_iter(linked.iter().copied().filter(|host| self.engine.links.is_slow(*host)));
-        slow.extend(self.is_slow(now).then_some(self.engine.guard.host));
+        if self.is_slow(now) {
+            slow.push(self.engine.guard.host);
+        }
 
-        let (earlier, mut views) = (std::mem::take(&mut state.leaderless), Vec::new());
+        let earlier = std::mem::take(&mut state.leaderless);
+        let mut views = Vec::new();
         for group in self.ids() {
             let Some((view, is_running)) = self.group_view(group, &linked, &slow) else { continue };
             if is_running && view.leader == 0 {
@@ -176,7 +184,8 @@ impl<M: Machines> Groups<M> {
 
         state.awaits_election = state.leaderless.values().any(|end| now < *end);
         let is_electing = |group| state.leaderless.get(&group).is_some_and(|end| now < *end);
-        (plan(&views, is_electing, |group| state.tried.contains(&group)), state)
+        let plan = plan(&views, is_electing, |group| state.tried.contains(&group));
+        (plan, state)
     }
 
     pub(super) fn is_slow(&self, now: Instant) -> bool {
@@ -187,7 +196,9 @@ impl<M: Machines> Groups<M> {
     /// that has ended still counts for the quotas, because the other hosts count it too.
     fn group_view(&self, group: u64, linked: &[u32], slow: &[u32]) -> Option<(GroupView, bool)> {
         let node = self.node(group).ok()?;
-        let (cluster, vitals, end) = (node.cluster(), node.vitals(), node.end());
+        let cluster = node.cluster();
+        let vitals = node.vitals();
+        let end = node.end();
         let mut candidates: Vec<_> = cluster.voters().map(|voter| voter.id).collect();
         if !candidates.contains(&node.id()) || matches!(end, Some(NodeEnd::Removed)) {
             return None;

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use oarlock_grouplog::{Error as LogFault, GroupStore};
 use oarlock_host_core::members::{GroupMember, founders, generation_of, name_of};
+use oarlock_host_core::origin::Origin;
 use oarlock_raftnode::bootstrap::{
     Admission, Answer, Boot, BootError, Decision, Metadata, Recovered, boot, is_initialised,
 };
@@ -89,13 +90,15 @@ impl<M: Machines> Groups<M> {
 
         let mut booted = Vec::new();
         for id in self.engine.log.groups() {
-            if id != RECORD_GROUP && !self.table.read().contains_key(&id) {
-                let (claim, store) = (self.claim(id)?, self.engine.log.open_group(id)?);
-                // An uninitialised log is left over from an interrupted creation, which will be retried.
-                if is_initialised(&store)? {
-                    let group = GroupMember { id, member: store.member() };
-                    booted.push((claim.boot(store, &Boot::Restart), group, claim));
-                }
+            if id == RECORD_GROUP || self.table.read().contains_key(&id) {
+                continue;
+            }
+            let claim = self.claim(id)?;
+            let store = self.engine.log.open_group(id)?;
+            // An uninitialised log is left over from an interrupted creation, which will be retried.
+            if is_initialised(&store)? {
+                let group = GroupMember { id, member: store.member() };
+                booted.push((claim.boot(store, &Boot::Restart), group, claim));
             }
         }
 
@@ -120,7 +123,8 @@ impl<M: Machines> Groups<M> {
     /// Starts the journal. Tombstones from a version without a journal do not name their cluster. So splits that such a
     /// version has logged keep their old behaviour: they treat any tombstone with the child's id as the child's (H14).
     fn begin_journal(&self) -> Result<(), Error> {
-        let (log, record) = (&self.engine.log, &self.engine.guard.record);
+        let log = &self.engine.log;
+        let record = &self.engine.guard.record;
         if record.has_journal() {
             return Ok(());
         }
@@ -130,9 +134,8 @@ impl<M: Machines> Groups<M> {
         for id in log.groups().into_iter().filter(|id| has_removed && *id != RECORD_GROUP) {
             let store = log.open_group(id)?;
             if let Ok(metadata) = Metadata::decode(store.state()?.metadata) {
-                inherited.push(
-                    Kind::Inherited(store.reader().last_index()).about(id, metadata.cluster_id),
-                );
+                let last_index = store.reader().last_index();
+                inherited.push(Kind::Inherited(last_index).about(id, metadata.cluster_id));
             }
         }
         record.update_journal(inherited)
@@ -170,7 +173,8 @@ impl<M: Machines> Groups<M> {
         cluster: Cluster,
         boot: impl FnOnce(&mut dyn LogStore, &dyn SnapshotStore) -> Result<Recovered, BootError>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
-        let (own, claim) = (self.engine.guard.host, self.claim(id)?);
+        let own = self.engine.guard.host;
+        let claim = self.claim(id)?;
         claim.resume_fork()?;
         match self.node(id) {
             Ok(node) if node.cluster().id() == cluster.id() => return Ok(node),
@@ -180,19 +184,16 @@ impl<M: Machines> Groups<M> {
         }
 
         // Before all other checks: programs that repeat their calls at every start expect this error (H19).
-        if self.engine.guard.record.journal().is_deleted(id, cluster.id(), None)
-            || self.engine.log.tombstone(id).is_some_and(|last| last >= own.into())
-            || founding == Founding::Called
-                && self.tombstones_prevent_majority(id, hosts)
-                && !self.runs_elsewhere(id, hosts, &cluster)
-        {
+        if self.was_removed(id, hosts, founding, &cluster) {
             return Err(Error::Removed { group: id });
         }
 
         let lost = self.engine.guard.record.lost();
         let living = hosts - &lost;
         living.iter().try_for_each(|host| self.check_target(*host))?;
-        if let (Founding::Called, Some(&host)) = (founding, hosts.intersection(&lost).next()) {
+        if founding == Founding::Called
+            && let Some(&host) = hosts.intersection(&lost).next()
+        {
             self.check_late_founder(id, &living, host)?;
         }
         self.engine.guard.admit_founder(&cluster, self.engine.scheduler.mode == Mode::Threads)?;
@@ -201,6 +202,26 @@ impl<M: Machines> Groups<M> {
         let group = GroupMember { id, member: own.into() };
         let booted = claim.boot_by(claim.empty_log(group.member)?, boot)?;
         claim.start(group, Ok(booted))
+    }
+
+    /// Whether a deletion or a tombstone rules out a founder of `cluster` on this host.
+    fn was_removed(
+        &self,
+        id: u64,
+        hosts: &BTreeSet<u32>,
+        founding: Founding,
+        cluster: &Cluster,
+    ) -> bool {
+        if self.engine.guard.record.journal().is_deleted(id, cluster.id(), None) {
+            return true;
+        }
+        let founder = u64::from(self.engine.guard.host);
+        if self.engine.log.tombstone(id).is_some_and(|last| last >= founder) {
+            return true;
+        }
+        founding == Founding::Called
+            && self.tombstones_prevent_majority(id, hosts)
+            && !self.runs_elsewhere(id, hosts, cluster)
     }
 
     /// Whether too many of the other `founders` have had a member of a deleted group with this id. Their tombstones
@@ -303,66 +324,77 @@ impl<M: Machines> Claim<M> {
         let is_deleted = record.journal().is_deleted(self.id, cluster.id(), cluster.history());
         // A member of a deleted group starts only to help another one commit a split, and is hidden at once (H13).
         let may_vote = needs_vote && self.groups.engine.log.tombstone(self.id) < Some(member);
-        if is_deleted && !may_vote || self.has_rival(&cluster, from)? {
+        if is_deleted && !may_vote {
+            return Ok(());
+        }
+        if self.has_rival(&cluster, from)? {
             return Ok(());
         }
 
         let known = self.groups.table.read().get(&self.id).map(|entry| entry.group.member);
-        if known.is_none() {
+        let Some(earlier) = known else {
             self.groups.tell_ancestors_of_splits(&origin);
-        }
-        match known {
-            // Remove the earlier member first. The next invitation then starts its successor.
-            Some(earlier)
-                if cluster.is_removed(earlier)
-                    && self.is_of(&cluster)
-                    && self.shares_history(&cluster)
-                    && !self.groups.is_paused(self.id)
-                    && self.may_be_replaced() =>
-            {
-                if proof.is_none_or(|proof| self.has_caught_up(&proof)) {
-                    return self.begin_removal();
-                }
-                if self.groups.runs(self.id) {
-                    self.groups.defer(self.id, from, member);
-                }
-                Ok(())
+            if !self.awaits_split(&origin) && self.groups.accepts(group, &descriptor) {
+                return self.start_invited(group, cluster, &origin, is_deleted);
             }
-            Some(_) if self.cluster_id().is_some_and(|own| own != cluster.id()) => {
-                let (host, id) = (self.groups.engine.guard.host, self.id);
-                log::warn!(
-                    "host {host} does not join group {id}, because it has another group with this id: move the new \
-                     member to another host"
-                );
-                Ok(())
+            self.groups.tell_of_split(group, cluster.id(), from);
+            self.groups.defer(self.id, from, member);
+            return Ok(());
+        };
+
+        // Remove the earlier member first. The next invitation then starts its successor.
+        if cluster.is_removed(earlier)
+            && self.is_of(&cluster)
+            && self.shares_history(&cluster)
+            && !self.groups.is_paused(self.id)
+            && self.may_be_replaced()
+        {
+            if proof.is_none_or(|proof| self.has_caught_up(&proof)) {
+                return self.begin_removal();
             }
-            None if !self.awaits_split(&origin) && self.groups.accepts(group, &descriptor) => {
-                let booted = self.empty_log(member).and_then(|log| {
-                    self.groups.add_origin(self.id, cluster.id(), &origin)?;
-                    if is_deleted {
-                        record.add_durably(vec![
-                            Kind::Leaving(member).about(self.id, cluster.id()),
-                        ])?;
-                    }
-                    self.boot(log, &Boot::Join { id: member, cluster })
-                });
-                // `destroy` frees what `accept` has reserved. The group has no other data yet, so nothing is lost.
-                let booted =
-                    booted.inspect_err(|_| _ = self.groups.machines.destroy(group.into()))?;
-                if is_deleted {
-                    self.hide(true);
-                    drop(self.start(group, Ok(booted))); // the table has the error
-                    return Ok(());
-                }
-                self.start(group, Ok(booted)).map(drop)
-            }
-            None => {
-                self.groups.tell_of_split(group, cluster.id(), from);
+            if self.groups.runs(self.id) {
                 self.groups.defer(self.id, from, member);
-                Ok(())
             }
-            Some(_) => Ok(()),
+            return Ok(());
         }
+
+        if self.cluster_id().is_some_and(|own| own != cluster.id()) {
+            let host = self.groups.engine.guard.host;
+            let id = self.id;
+            log::warn!(
+                "host {host} does not join group {id}, because it has another group with this id: move the new \
+                 member to another host"
+            );
+        }
+        Ok(())
+    }
+
+    /// Boots and starts an invited member that [`Machines::accept`] has accepted.
+    fn start_invited(
+        &self,
+        group: GroupMember,
+        cluster: Cluster,
+        origin: &Origin,
+        is_deleted: bool,
+    ) -> Result<(), Error> {
+        let member = group.member;
+        let booted = self.empty_log(member).and_then(|log| {
+            self.groups.add_origin(self.id, cluster.id(), origin)?;
+            if is_deleted {
+                let leaving = Kind::Leaving(member).about(self.id, cluster.id());
+                self.groups.engine.guard.record.add_durably(vec![leaving])?;
+            }
+            self.boot(log, &Boot::Join { id: member, cluster })
+        });
+        // `destroy` frees what `accept` has reserved. The group has no other data yet, so nothing is lost.
+        let booted = booted.inspect_err(|_| _ = self.groups.machines.destroy(group.into()))?;
+
+        if is_deleted {
+            self.hide(true);
+            drop(self.start(group, Ok(booted))); // the table has the error
+            return Ok(());
+        }
+        self.start(group, Ok(booted)).map(drop)
     }
 
     /// Whether the local member belongs to this cluster. Founders with a different list form a different cluster under
@@ -372,10 +404,13 @@ impl<M: Machines> Claim<M> {
     }
 
     pub(super) fn cluster_id(&self) -> Option<u64> {
-        self.groups.started_node(self.id).map(|node| node.cluster().id()).ok().or_else(|| {
-            let state = self.groups.engine.log.open_group(self.id).ok()?.state().ok()?; // it is down
-            Some(Metadata::decode(state.metadata).ok()?.cluster_id)
-        })
+        if let Ok(node) = self.groups.started_node(self.id) {
+            return Some(node.cluster().id());
+        }
+
+        // The member is down, so only its log knows the id.
+        let state = self.groups.engine.log.open_group(self.id).ok()?.state().ok()?;
+        Some(Metadata::decode(state.metadata).ok()?.cluster_id)
     }
 
     /// The history id that the local member knows.
@@ -386,10 +421,11 @@ impl<M: Machines> Claim<M> {
 
     /// Whether the local member has the same history as this cluster, or knows no history (H12).
     fn shares_history(&self, cluster: &Cluster) -> bool {
+        if self.history().is_none_or(|own| Some(own) == cluster.history()) {
+            return true;
+        }
         // A child that was forked here after its rescue on another host has seen no election, so it has no new entries.
-        let is_late = || self.groups.node(self.id).is_ok_and(|node| node.vitals().term <= 1);
-        self.history().is_none_or(|own| Some(own) == cluster.history())
-            || cluster.epoch() > 0 && is_late()
+        cluster.epoch() > 0 && self.groups.node(self.id).is_ok_and(|node| node.vitals().term <= 1)
     }
 
     /// The log for a member that this host has never started. The table has no entry for the group.
@@ -413,7 +449,8 @@ impl<M: Machines> Claim<M> {
     }
 
     pub(super) fn start_again(&self, group: GroupMember) -> Result<NodeHandle<Output<M>>, Error> {
-        self.start(group, self.boot(self.groups.engine.log.open_group(self.id)?, &Boot::Restart))
+        let store = self.groups.engine.log.open_group(self.id)?;
+        self.start(group, self.boot(store, &Boot::Restart))
     }
 
     fn boot(&self, mut store: GroupStore, how: &Boot) -> Result<Booted, Error> {
@@ -428,13 +465,15 @@ impl<M: Machines> Claim<M> {
     ) -> Result<Booted, Error> {
         let _scope = self.groups.engine.log_scope(self.id).enter();
         let group = GroupMember { id: self.id, member: store.member() };
-        let (mut log, snapshots) =
-            (DeferredSync(store), self.groups.settings.snapshots.store(group));
-        let recovered =
-            (self.groups.engine.scheduler.mode.with_ids(|| boot(&mut log, &*snapshots)))
-                .map_err(|source| Error::Boot { group: self.id, source: source.into() })?;
+        let mut log = DeferredSync(store);
+        let snapshots = self.groups.settings.snapshots.store(group);
+        let mode = self.groups.engine.scheduler.mode;
+        let recovered = mode
+            .with_ids(|| boot(&mut log, &*snapshots))
+            .map_err(|source| Error::Boot { group: self.id, source: source.into() })?;
 
-        let (record, cluster) = (&self.groups.engine.guard.record, recovered.identity().cluster);
+        let record = &self.groups.engine.guard.record;
+        let cluster = recovered.identity().cluster;
         let is_new = generation_of(group.member) > 0 && !record.journal().has_booted(cluster);
         let recorded = if is_new {
             record.add(vec![Kind::Booted(()).about(self.id, cluster)])
@@ -451,12 +490,12 @@ impl<M: Machines> Claim<M> {
         booted: Result<Booted, Error>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         let _scope = self.groups.engine.log_scope(self.id).enter();
+        let mode = self.groups.engine.scheduler.mode;
         let started = booted.and_then(|booted| {
-            let start =
-                || self.groups.engine.scheduler.mode.with_ids(|| self.start_node(group, booted));
-            catch_unwind(AssertUnwindSafe(start)).unwrap_or_else(|_| {
-                Err(Error::Machine { group: group.id, source: "it panicked".into() })
-            })
+            catch_unwind(AssertUnwindSafe(|| mode.with_ids(|| self.start_node(group, booted))))
+                .unwrap_or_else(|_| {
+                    Err(Error::Machine { group: group.id, source: "it panicked".into() })
+                })
         });
 
         let is_removed = match &started {
@@ -488,7 +527,8 @@ impl<M: Machines> Claim<M> {
         self.groups.refuse_held(&mut store)?;
         store.sync()?; // the boot is durable before the node relies on it (H3)
 
-        let (host, descriptor) = (Arc::downgrade(&self.groups), Arc::<Descriptor>::default());
+        let host = Arc::downgrade(&self.groups);
+        let descriptor = Arc::<Descriptor>::default();
         let cluster = recovered.identity().cluster;
         let origin = engine.guard.record.journal().origin(group.id, cluster).cloned();
         if let Some(origin) = origin {
@@ -500,7 +540,8 @@ impl<M: Machines> Claim<M> {
             descriptor: Arc::clone(&descriptor),
             fork_error: OnceLock::new(),
         });
-        let machine = (machines.open(Group::attached(group, Arc::clone(&attachment))))
+        let machine = machines
+            .open(Group::attached(group, Arc::clone(&attachment)))
             .map_err(|source| Error::Machine { group: group.id, source })?;
         let machine = ForkChecked { machine, attachment };
         descriptor.changes_at(machine.applied_index()); // own data may have forked before this start
@@ -508,7 +549,8 @@ impl<M: Machines> Claim<M> {
         let takes_snapshot = Box::new(move |descriptor: Option<&[u8]>| {
             host.upgrade().is_some_and(|groups| groups.takes_snapshot(group, descriptor))
         });
-        let (commit, scheduler) = (recovered.hard_state.commit, Arc::clone(&engine.scheduler));
+        let commit = recovered.hard_state.commit;
+        let scheduler = Arc::clone(&engine.scheduler);
         let log = store.reader();
         let replica = Replica::new(group, commit, log, scheduler, takes_snapshot, |owner| {
             Endpoint::new(
@@ -525,12 +567,12 @@ impl<M: Machines> Claim<M> {
         let builder =
             NodeBuilder::new(settings.config.clone(), recovered, Box::new(store), snapshots)
                 .publish(name_of(group.id, engine.guard.host), Vec::new());
-        let connect = |handler| {
-            endpoint.start(handler);
-            Ok(Arc::clone(&endpoint))
-        };
-        let (node, hosted) = (machines.customize(group.into(), builder))
-            .start_hosted(machine, replica.runtime(), connect)
+        let (node, hosted) = machines
+            .customize(group.into(), builder)
+            .start_hosted(machine, replica.runtime(), |handler| {
+                endpoint.start(handler);
+                Ok(Arc::clone(&endpoint))
+            })
             .map_err(|source| Error::Start { group: group.id, source: source.into() })?;
 
         let earlier = engine.router.endpoints.write().insert(group.id, endpoint);

@@ -5,17 +5,18 @@
 //! offline learns of the deletion even if the caller's host is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use oarlock_host_core::members::host_of;
-use oarlock_raftnode::Pending;
 use oarlock_raftnode::hosted::pending;
-use oarlock_raftnode::membership::{Cluster, Member};
+use oarlock_raftnode::membership::{Cluster, History};
+use oarlock_raftnode::{NodeHandle, Pending};
 
-use super::table::{Groups, State};
+use super::table::Groups;
 use crate::journal::{Hosts, Kind, is_of_history};
-use crate::peers::{Attachments, Note, Subject};
+use crate::peers::{Attachments, Endpoint, Note, Subject};
+use crate::run::Replica;
 use crate::{Error, Machines};
 
 /// The maximum number of deletions that wait to be recorded. Further ones are dropped, and their senders repeat them.
@@ -46,14 +47,94 @@ struct Order {
 impl Order {
     /// The hosts for which the caller waits.
     fn awaited(&self, members: &Cluster, own: u32, linked: &[u32]) -> Vec<u32> {
-        let has_confirmed = |member: &&Member| self.confirmed.contains(&host_of(member.id));
+        let confirming =
+            members.voters().filter(|voter| self.confirmed.contains(&host_of(voter.id)));
         // A member with a history id ignores a deletion without one. So a majority must confirm such a deletion.
-        let is_sure = self.history != 0
-            || 2 * members.voters().filter(has_confirmed).count() > members.voters().count();
+        let is_sure = self.history != 0 || 2 * confirming.count() > members.voters().count();
+
         let hosts = members.members().map(|member| host_of(member.id));
         let hosts: BTreeSet<_> =
             hosts.filter(|host| !is_sure || linked.contains(host)).chain([own]).collect();
         hosts.difference(&self.confirmed).copied().collect()
+    }
+}
+
+/// A pending call of `Host::remove_everywhere`.
+struct DeletionCall<R> {
+    /// The group and its cluster id.
+    key: (u64, u64),
+    node: NodeHandle<R>,
+    endpoint: Arc<Endpoint>,
+    replica: Weak<Replica>,
+    /// `None` while the local member replays its log.
+    members: Option<Arc<Cluster>>,
+    history: Option<History>,
+    /// How many hosts had confirmed the deletion at the last poll.
+    confirmations: Option<usize>,
+    next_send: Instant,
+    pause: Duration,
+    deadline: Instant,
+}
+
+impl<R: Send + 'static> DeletionCall<R> {
+    /// Resends the deletion when that is due. Returns the outcome once the call has ended.
+    fn poll<M: Machines>(
+        &mut self,
+        groups: &Arc<Groups<M>>,
+        now: Instant,
+    ) -> Option<Result<(), Error>> {
+        let confirmations =
+            groups.deletions.lock().orders.get(&self.key).map(|order| order.confirmed.len());
+        let has_news = confirmations != self.confirmations;
+        self.confirmations = confirmations;
+        if !has_news && now < self.next_send.min(self.deadline) {
+            return None;
+        }
+
+        self.history = self
+            .history
+            .or_else(|| self.endpoint.history())
+            .or_else(|| self.node.cluster().history());
+        let order = groups.deletions.lock().orders.get_mut(&self.key).map(|order| {
+            order.history = self.history.map_or(order.history, |history| history.id);
+            order.clone()
+        });
+        let linked = groups.engine.links.linked();
+        if self.members.is_none() && !self.is_replaying() {
+            self.members = Some(self.node.cluster());
+        }
+
+        let hosts = order.map_or_else(Vec::new, |order| self.awaited(groups, &order, &linked));
+        if hosts.is_empty() {
+            return Some(Ok(()));
+        }
+        if now >= self.deadline {
+            let (group, _) = self.key;
+            return Some(Err(Error::Unconfirmed { group, hosts }));
+        }
+
+        if now >= self.next_send {
+            self.next_send = now + self.pause;
+            self.pause = MAX_PAUSE.min(2 * self.pause);
+            groups.send_order(self.key, &linked);
+        }
+        None
+    }
+
+    fn is_replaying(&self) -> bool {
+        self.node.end().is_none()
+            && self.replica.upgrade().is_some_and(|replica| replica.is_replaying(&self.node))
+    }
+
+    fn awaited<M: Machines>(&self, groups: &Groups<M>, order: &Order, linked: &[u32]) -> Vec<u32> {
+        let own = groups.engine.guard.host;
+        if let Some(members) = &self.members {
+            return order.awaited(members, own, linked);
+        }
+
+        // The members are not known yet, so any host may have one.
+        let hosts = groups.engine.links.ids().into_iter().chain([own]);
+        hosts.filter(|host| !order.confirmed.contains(host)).collect()
     }
 }
 
@@ -69,51 +150,27 @@ impl<M: Machines> Groups<M> {
             }
         };
 
-        let (own, endpoint) = (self.engine.guard.host, Arc::clone(&replica.endpoint));
+        let endpoint = Arc::clone(&replica.endpoint);
         let key = (group, endpoint.cluster_id());
-        let mut members = (!replica.is_replaying(&node)).then(|| node.cluster());
+        let members = (!replica.is_replaying(&node)).then(|| node.cluster());
         endpoint.wake_if_dormant();
-        let replica = Arc::downgrade(&replica);
-        let (mut next, deadline) = (self.after(Duration::ZERO), self.after(timeout));
-        let (mut resolver, mut history) = (Some(resolver), None);
-        let (mut pause, mut seen) = (self.engine.links.timing.retry(), None);
+        let mut call = DeletionCall {
+            key,
+            node,
+            endpoint,
+            replica: Arc::downgrade(&replica),
+            members,
+            history: None,
+            confirmations: None,
+            next_send: self.after(Duration::ZERO),
+            pause: self.engine.links.timing.retry(),
+            deadline: self.after(timeout),
+        };
         self.deletions.lock().orders.entry(key).or_default();
 
+        let mut resolver = Some(resolver);
         self.register_call(move |groups, now| {
-            let confirmed =
-                groups.deletions.lock().orders.get(&key).map(|order| order.confirmed.len());
-            if std::mem::replace(&mut seen, confirmed) == confirmed && now < next.min(deadline) {
-                return true;
-            }
-            history = history.or_else(|| endpoint.history()).or_else(|| node.cluster().history());
-            let order = groups.deletions.lock().orders.get_mut(&key).map(|order| {
-                order.history = history.map_or(order.history, |history| history.id);
-                order.clone()
-            });
-            let linked = groups.engine.links.linked();
-            let is_replaying =
-                || replica.upgrade().is_some_and(|replica| replica.is_replaying(&node));
-            if members.is_none() && (node.end().is_some() || !is_replaying()) {
-                members = Some(node.cluster());
-            }
-            let hosts = order.map_or_else(Vec::new, |order| match &members {
-                Some(members) => order.awaited(members, own, &linked),
-                // The members are not known yet, so any host may have one.
-                None => (groups.engine.links.ids().into_iter().chain([own]))
-                    .filter(|host| !order.confirmed.contains(host))
-                    .collect(),
-            });
-            let outcome = match now >= deadline {
-                _ if hosts.is_empty() => Ok(()),
-                true => Err(Error::Unconfirmed { group, hosts }),
-                false => {
-                    if now >= next {
-                        (next, pause) = (now + pause, MAX_PAUSE.min(2 * pause));
-                        groups.send_order(key, &linked);
-                    }
-                    return true;
-                }
-            };
+            let Some(outcome) = call.poll(groups, now) else { return true };
             if let Some(resolver) = resolver.take() {
                 resolver.resolve(outcome);
             }
@@ -128,7 +185,8 @@ impl<M: Machines> Groups<M> {
         let recorded = self.engine.guard.record.journal().deletions(group, cluster).max();
         let history = if order.history == 0 { recorded.unwrap_or(0) } else { order.history };
 
-        let (own, subject) = (self.engine.guard.host, Subject::Delete);
+        let own = self.engine.guard.host;
+        let subject = Subject::Delete;
         let hosts = self.former_hosts(group, history);
         for &host in linked.iter().chain([&own]).filter(|host| !order.confirmed.contains(host)) {
             let note = Note { subject, group, cluster, history, from: own.into(), to: host.into() };
@@ -152,34 +210,38 @@ impl<M: Machines> Groups<M> {
 
     /// The hosts that must confirm a deletion. Hosts that were declared lost are excluded, because they never answer.
     fn confirming_hosts(&self) -> Vec<u32> {
-        let (guard, listed) = (&self.engine.guard, self.engine.links.ids().into_iter());
+        let guard = &self.engine.guard;
+        let listed = self.engine.links.ids().into_iter();
         listed.filter(|host| !guard.record.is_lost(*host)).chain([guard.host]).collect()
     }
 
     /// Reloads the undelivered deletions from the journal when the host starts.
     pub(super) fn resume_orders(&self) {
         let hosts = self.confirming_hosts();
-        let order = |(key, unconfirmed): (&(u64, u64), &Vec<u32>)| {
-            let has_confirmed =
-                |host: &&u32| !unconfirmed.is_empty() && !unconfirmed.contains(host);
-            (
-                *key,
-                Order {
-                    history: 0,
-                    confirmed: hosts.iter().filter(has_confirmed).copied().collect(),
-                },
-            )
-        };
-        let orders = self.engine.guard.record.journal().undelivered.iter().map(order).collect();
+        let mut orders = BTreeMap::new();
+        let journal = self.engine.guard.record.journal();
+        for (key, unconfirmed) in &journal.undelivered {
+            let mut order = Order::default();
+            // An empty list means that the hosts are not recorded, so none counts as confirmed.
+            if !unconfirmed.is_empty() {
+                order.confirmed.extend(hosts.iter().filter(|host| !unconfirmed.contains(host)));
+            }
+            orders.insert(*key, order);
+        }
+        drop(journal);
+
         self.deletions.lock().orders = orders;
     }
 
     /// Resends some deletions. Once all linked hosts have confirmed a deletion, the journal records which hosts have
     /// not. So a restart resends it only to the hosts that were offline.
     pub(super) fn resend_deletions(self: &Arc<Self>) {
-        let (links, hosts) = (&self.engine.links, self.confirming_hosts());
-        let (linked, own) = (links.linked(), self.engine.guard.host);
-        let (mut due, mut settled) = (Vec::new(), Vec::new());
+        let links = &self.engine.links;
+        let hosts = self.confirming_hosts();
+        let linked = links.linked();
+        let own = self.engine.guard.host;
+        let mut due = Vec::new();
+        let mut settled = Vec::new();
 
         {
             let Deletions { orders, next, .. } = &mut *self.deletions.lock();
@@ -188,9 +250,10 @@ impl<M: Machines> Groups<M> {
                 let ids = Vec::from_iter(
                     hosts.iter().copied().filter(|host| !order.confirmed.contains(host)),
                 );
-                match ids.iter().any(|host| *host == own || linked.contains(host)) {
-                    true => due.push(key),
-                    false => settled.push((key, ids)),
+                if ids.iter().any(|host| *host == own || linked.contains(host)) {
+                    due.push(key);
+                } else {
+                    settled.push((key, ids));
                 }
             }
             *next = visits.next().map(|(key, _)| *key).unwrap_or_default();
@@ -204,14 +267,22 @@ impl<M: Machines> Groups<M> {
             self.send_order(key, &linked);
         }
 
+        self.record_unconfirmed(settled);
+    }
+
+    /// Records which hosts have yet to confirm each of these deletions, or that none has to.
+    fn record_unconfirmed(&self, deletions: Vec<((u64, u64), Vec<u32>)>) {
+        let mut facts = Vec::new();
         let journal = self.engine.guard.record.journal();
-        let fact = |(key @ (group, cluster), ids): (_, Vec<u32>)| match ids.is_empty() {
-            true => Some(Kind::Undelivered(false).about(group, cluster)),
-            false => (journal.undelivered.get(&key)? != &ids)
-                .then(|| Kind::Unconfirmed(Hosts { ids }).about(group, cluster)),
-        };
-        let facts: Vec<_> = settled.into_iter().filter_map(fact).collect();
+        for (key @ (group, cluster), ids) in deletions {
+            if ids.is_empty() {
+                facts.push(Kind::Undelivered(false).about(group, cluster));
+            } else if journal.undelivered.get(&key).is_some_and(|recorded| *recorded != ids) {
+                facts.push(Kind::Unconfirmed(Hosts { ids }).about(group, cluster));
+            }
+        }
         drop(journal);
+
         if !facts.is_empty() {
             let guard = Arc::clone(&self.engine.guard);
             // If this write is lost, the next start resends the deletions.
@@ -248,19 +319,7 @@ impl<M: Machines> Groups<M> {
         }
 
         match subject {
-            Subject::Query => {
-                let journal = self.engine.guard.record.journal();
-                let histories: Vec<_> = journal.deletions(group, cluster).collect();
-                // Attach the stored proof: if the group has moved, the querying member may know no host with a final
-                // proof (H13).
-                let kept = journal.proof(group, cluster);
-                drop(journal);
-                for history in histories {
-                    let answer = Note { history, ..note.answer(Subject::Deleted) };
-                    self.engine.links.send_note_with(answer, kept.clone());
-                }
-                self.tell_of_destroyed_rival(note);
-            }
+            Subject::Query => self.answer_query(note),
             Subject::Delete | Subject::Deleted => self.queue_deletion(note, hosts),
             Subject::Confirmed => {
                 if let Some(order) = self.deletions.lock().orders.get_mut(&(group, cluster)) {
@@ -283,6 +342,23 @@ impl<M: Machines> Groups<M> {
         }
     }
 
+    /// Tells a member of its group's deletions, and of a destroyed rival.
+    fn answer_query(&self, query: Note) {
+        let Note { group, cluster, .. } = query;
+        let journal = self.engine.guard.record.journal();
+        let histories: Vec<_> = journal.deletions(group, cluster).collect();
+        // Attach the stored proof: if the group has moved, the querying member may know no host with a final proof
+        // (H13).
+        let kept = journal.proof(group, cluster);
+        drop(journal);
+
+        for history in histories {
+            let answer = Note { history, ..query.answer(Subject::Deleted) };
+            self.engine.links.send_note_with(answer, kept.clone());
+        }
+        self.tell_of_destroyed_rival(query);
+    }
+
     fn queue_deletion(self: &Arc<Self>, note: Note, hosts: Vec<u32>) {
         if note.subject != Subject::Delete && !self.table.read().contains_key(&note.group) {
             return;
@@ -292,9 +368,10 @@ impl<M: Machines> Groups<M> {
         if deletions.unrecorded.len() < MAX_UNRECORDED {
             deletions.unrecorded.push((note, hosts));
         }
-        if std::mem::replace(&mut deletions.has_job, true) {
+        if deletions.has_job {
             return;
         }
+        deletions.has_job = true;
         drop(deletions);
 
         let groups = Arc::clone(self);
@@ -325,15 +402,14 @@ impl<M: Machines> Groups<M> {
             .map(|claim| (claim.id, claim))
             .collect();
 
-        let (mut facts, mut leaving, mut recorded) = (Vec::new(), BTreeMap::new(), Vec::new());
+        let mut facts = Vec::new();
+        let mut leaving = BTreeMap::new();
+        let mut recorded = Vec::new();
         for (note, hosts) in notes {
             let Note { subject, group, cluster, history, .. } = *note;
             let Some(claim) = claims.get(&group) else { continue };
-            let member = self
-                .table
-                .read()
-                .get(&group)
-                .map(|entry| (entry.group, matches!(entry.state, State::Removing(_))));
+            let member =
+                self.table.read().get(&group).map(|entry| (entry.group, entry.is_removing()));
             let member = member.filter(|_| claim.cluster_id() == Some(cluster));
 
             let is_new = !record.journal().deletions(group, cluster).any(|known| known == history);
@@ -360,7 +436,9 @@ impl<M: Machines> Groups<M> {
             {
                 facts.push(Kind::Undelivered(true).about(group, cluster));
             }
-            recorded.extend((subject == Subject::Delete).then_some(*note));
+            if subject == Subject::Delete {
+                recorded.push(*note);
+            }
         }
 
         record.add_durably(facts)?;

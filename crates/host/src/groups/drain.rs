@@ -11,6 +11,7 @@ use oarlock_host_core::members::{host_of, member_on, replaced_by, shuffled};
 use oarlock_raftnode::hosted::{Resolver, pending};
 use oarlock_raftnode::{NodeEnd, Pending};
 
+use super::moves::has_replacement;
 use super::table::Groups;
 use crate::{Error, Machines, Stayed};
 
@@ -48,6 +49,34 @@ pub(super) struct Drain {
     resolver: Resolver<(), Error>,
 }
 
+impl Drain {
+    /// Takes the outcomes of the moves that have ended.
+    fn finish_moves(&mut self) {
+        let (ended, running): (Moves, Moves) = std::mem::take(&mut self.moves)
+            .into_iter()
+            .partition(|(_, (_, moved))| moved.is_ready());
+        self.moves = running;
+
+        for (group, (_, moved)) in ended {
+            match moved.wait() {
+                Err(
+                    error @ (Error::Change { .. }
+                    | Error::MoveCancelled { .. }
+                    | Error::UnknownHost { .. }
+                    | Error::LostHost { .. }),
+                ) => _ = self.given_up.insert(group, Stayed::Failed(error)),
+                // An earlier call began this move, which is still running. List the groups again, so that the move is
+                // resumed before another takes its slot.
+                Err(Error::MoveTimedOut { .. }) => {
+                    self.round = Round::new();
+                    self.listing = None;
+                }
+                _ => {} // the next round sees what is left to do
+            }
+        }
+    }
+}
+
 impl<M: Machines> Groups<M> {
     pub(crate) fn drain(
         &self,
@@ -56,19 +85,19 @@ impl<M: Machines> Groups<M> {
         timeout: Duration,
     ) -> Pending<(), Error> {
         let (resolver, drained) = pending();
-        let (listing, round, moves, given, given_up, silent) = Default::default();
-        let (next_round, deadline) = (self.after(Duration::ZERO), self.after(timeout));
+        let next_round = self.after(Duration::ZERO);
+        let deadline = self.after(timeout);
         if let Some(upkeep) = &mut *self.upkeep.lock() {
             upkeep.drains.push(Drain {
                 from,
                 targets,
-                listing,
-                round,
+                listing: None,
+                round: Round::new(),
                 next_round,
-                moves,
-                given,
-                given_up,
-                silent,
+                moves: Moves::new(),
+                given: BTreeMap::new(),
+                given_up: BTreeMap::new(),
+                silent: BTreeSet::new(),
                 deadline,
                 resolver,
             });
@@ -98,26 +127,7 @@ impl<M: Machines> Groups<M> {
 
     /// Returns whether there is more to do.
     fn advance_drain(self: &Arc<Self>, drain: &mut Drain, now: Instant) -> bool {
-        let ended: Moves;
-        (ended, drain.moves) = std::mem::take(&mut drain.moves)
-            .into_iter()
-            .partition(|(_, (_, moved))| moved.is_ready());
-        for (group, (_, moved)) in ended {
-            match moved.wait() {
-                Err(
-                    error @ (Error::Change { .. }
-                    | Error::MoveCancelled { .. }
-                    | Error::UnknownHost { .. }
-                    | Error::LostHost { .. }),
-                ) => _ = drain.given_up.insert(group, Stayed::Failed(error)),
-                // An earlier call began this move, which is still running. List the groups again, so that the move is
-                // resumed before another takes its slot.
-                Err(Error::MoveTimedOut { .. }) => {
-                    (drain.round, drain.listing) = (Vec::new(), None);
-                }
-                _ => {} // the next round sees what is left to do
-            }
-        }
+        drain.finish_moves();
 
         if let Some(listed) = drain.listing.take_if(|listing| listing.is_ready()) {
             drain.round = listed.wait().unwrap_or_default();
@@ -139,7 +149,8 @@ impl<M: Machines> Groups<M> {
         }
 
         if drain.round.is_empty() && drain.listing.is_none() && now >= drain.next_round {
-            let (from, targets) = (drain.from, Arc::clone(&drain.targets));
+            let from = drain.from;
+            let targets = Arc::clone(&drain.targets);
             drain.listing = Some(self.search(move |groups| groups.list_round(from, &targets)));
         }
         true
@@ -150,33 +161,21 @@ impl<M: Machines> Groups<M> {
         // Moves of earlier calls count towards the limit, so they are resumed before any new move begins.
         left.reverse();
         left.sort_by_key(|(_, why)| matches!(why, Stayed::Moving { .. }));
-        let ask = |group| catch_unwind(AssertUnwindSafe(|| targets(group))).unwrap_or_default();
-        left.into_iter().map(|(group, _)| (group, ask(group))).collect()
+
+        let mut round = Round::with_capacity(left.len());
+        for (group, _) in left {
+            let hosts = catch_unwind(AssertUnwindSafe(|| targets(group))).unwrap_or_default();
+            round.push((group, hosts));
+        }
+        round
     }
 
     /// Begins or resumes a group's move, unless something prevents it.
-    fn begin_move(&self, drain: &mut Drain, group: u64, mut targets: Vec<u32>, now: Instant) {
+    fn begin_move(&self, drain: &mut Drain, group: u64, targets: Vec<u32>, now: Instant) {
         let to = match self.why_stayed(group, drain.from) {
             Some(Stayed::Moving { to }) => to,
             Some(Stayed::NotBegun) => {
-                let Ok(cluster) = self.node(group).map(|node| node.cluster()) else { return };
-                let (links, record) = (&self.engine.links, &self.engine.guard.record);
-                let lost = targets.extract_if(.., |host| record.is_lost(*host)).min();
-                targets
-                    .retain(|host| member_on(&cluster, *host).is_none() && links.contains(*host));
-                if targets.is_empty() {
-                    let refused = lost.map(|host| Stayed::Failed(Error::LostHost { host }));
-                    drain.given_up.insert(group, refused.unwrap_or(Stayed::NoTarget));
-                    return;
-                }
-                let linked = links.linked();
-                let order = |host: &u32| (drain.given.get(host), shuffled(group, (*host).into()));
-                let answers = |host: &u32| linked.contains(host);
-                let Some(to) = targets.into_iter().filter(answers).min_by_key(order) else {
-                    drain.silent.insert(group);
-                    return;
-                };
-                drain.silent.remove(&group);
+                let Some(to) = self.choose_target(drain, group, targets) else { return };
                 to
             }
             Some(Stayed::Down) => {
@@ -191,14 +190,47 @@ impl<M: Machines> Groups<M> {
         drain.moves.insert(group, (to, moved));
     }
 
+    /// Chooses the host of a group's new member. If there is none, notes the reason in `drain`.
+    fn choose_target(&self, drain: &mut Drain, group: u64, mut targets: Vec<u32>) -> Option<u32> {
+        let cluster = self.node(group).ok()?.cluster();
+        let links = &self.engine.links;
+        let record = &self.engine.guard.record;
+        let lost = targets.extract_if(.., |host| record.is_lost(*host)).min();
+        targets.retain(|host| member_on(&cluster, *host).is_none() && links.contains(*host));
+        if targets.is_empty() {
+            let refused = lost.map(|host| Stayed::Failed(Error::LostHost { host }));
+            drain.given_up.insert(group, refused.unwrap_or(Stayed::NoTarget));
+            return None;
+        }
+
+        let linked = links.linked();
+        let answering = targets.into_iter().filter(|host| linked.contains(host));
+        let target =
+            answering.min_by_key(|host| (drain.given.get(host), shuffled(group, (*host).into())));
+        if target.is_some() {
+            drain.silent.remove(&group);
+        } else {
+            drain.silent.insert(group);
+        }
+        target
+    }
+
     /// The groups that have a member on `from`, as far as this host knows, ascending.
     fn members_left(&self, from: u32) -> Vec<(u64, Stayed)> {
         let ids: Vec<u64> = self.table.read().keys().copied().collect();
         let is_own = from == self.engine.guard.host;
-        // A member that was removed during this search still counts, because it may have forked a child that `ids`
-        // lacks.
-        let why = |group| self.why_stayed(group, from).or(is_own.then_some(Stayed::NotDestroyed));
-        ids.into_iter().filter_map(|group| Some((group, why(group)?))).collect()
+
+        let mut left = Vec::new();
+        for group in ids {
+            // A member that was removed during this search still counts, because it may have forked a child that `ids`
+            // lacks.
+            if let Some(why) =
+                self.why_stayed(group, from).or(is_own.then_some(Stayed::NotDestroyed))
+            {
+                left.push((group, why));
+            }
+        }
+        left
     }
 
     /// Why the group still has a member on `from`. `None` if it has none there, or none on this host.
@@ -220,11 +252,8 @@ impl<M: Machines> Groups<M> {
         let old = member_on(&cluster, from)?;
         let successor =
             cluster.members().find(|member| replaced_by(&member.peer_urls) == Some(old.id));
-        let is_changing = cluster.members().any(|member| {
-            member.is_learner
-                || replaced_by(&member.peer_urls)
-                    .is_some_and(|replaced| cluster.member(replaced).is_some())
-        });
+        let is_changing =
+            cluster.members().any(|member| member.is_learner) || has_replacement(&cluster);
 
         Some(match (node.end(), successor) {
             (Some(NodeEnd::Removed), _) => return None,

@@ -19,7 +19,7 @@ use oarlock_raftnode::hosted::random_id;
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::{ApplyError, StateMachine};
 
-use super::table::{Claim, Groups, State};
+use super::table::{Claim, Entry, Groups};
 use crate::group::{FirstState, Fork, MakeChild, first_state};
 use crate::journal::{Kind, Pause};
 use crate::record::RECORD_GROUP;
@@ -40,8 +40,8 @@ impl<M: Machines> Fork for Groups<M> {
         // A membership change is published before the next entry is applied, so these are the members at the split's
         // entry.
         let node = self.started_node(parent.id)?;
-        let (cluster, leads) =
-            (forked(&node.cluster(), index, child), node.leader() == parent.member);
+        let cluster = forked(&node.cluster(), index, child);
+        let leads = node.leader() == parent.member;
         if leads {
             drop(node.read_index()); // its heartbeats tell the followers of the commit, so that they fork now
         }
@@ -50,23 +50,10 @@ impl<M: Machines> Fork for Groups<M> {
         let (child, origin) = self.name_child(split, child, cluster.id());
         let claim = self.claim(child)?;
         let founded = claim.fork(&cluster, &origin, make);
-        match founded {
-            Err(Error::ChildExists { .. }) => {
-                let (host, id) = (self.engine.guard.host, parent.id);
-                log::error!(
-                    "host {host} pauses group {id} and keeps its log, because its split names the id {child}, which \
-                     is taken here: call `Host::rename_child({id})`"
-                );
-                self.collisions.lock().insert(id, (cluster.id(), origin));
-                let (record, pause) = (
-                    &self.engine.guard.record,
-                    Pause { member: parent.member, index, is_over: false },
-                );
-                if record.journal().pauses.get(&id) != Some(&(pause, split.cluster)) {
-                    record.add_durably(vec![Kind::Pause(pause).about(id, split.cluster)])?;
-                }
-            }
-            _ => _ = self.collisions.lock().remove(&parent.id),
+        if matches!(founded, Err(Error::ChildExists { .. })) {
+            self.pause_parent(parent, split, child, cluster.id(), origin)?;
+        } else {
+            self.collisions.lock().remove(&parent.id);
         }
 
         if founded.is_err() {
@@ -84,6 +71,31 @@ impl<M: Machines> Fork for Groups<M> {
 impl<M: Machines> Groups<M> {
     pub(crate) fn new_group_id(&self) -> u64 {
         self.engine.scheduler.mode.with_ids(random_id) | HANDED_OUT
+    }
+
+    /// Records that `parent` cannot apply `split`, because the id `child` is taken.
+    fn pause_parent(
+        &self,
+        parent: GroupMember,
+        split: Split,
+        child: u64,
+        child_cluster: u64,
+        origin: Origin,
+    ) -> Result<(), Error> {
+        let host = self.engine.guard.host;
+        let id = parent.id;
+        log::error!(
+            "host {host} pauses group {id} and keeps its log, because its split names the id {child}, which is taken \
+             here: call `Host::rename_child({id})`"
+        );
+        self.collisions.lock().insert(id, (child_cluster, origin));
+
+        let record = &self.engine.guard.record;
+        let pause = Pause { member: parent.member, index: split.index, is_over: false };
+        if record.journal().pauses.get(&id) != Some(&(pause, split.cluster)) {
+            record.add_durably(vec![Kind::Pause(pause).about(id, split.cluster)])?;
+        }
+        Ok(())
     }
 
     /// Returns the term of the split entry that the parent is applying. The term is read from the log, because the
@@ -118,11 +130,11 @@ impl<M: Machines> Groups<M> {
         self.started_node(parent)?;
         let collision = self.collisions.lock().get(&parent).cloned();
         let (cluster, origin) = collision.ok_or(Error::NotPaused { group: parent })?;
-        let (id, origin) = (renamed_id(cluster), Origin { is_renamed: true, ..origin });
-        self.engine
-            .guard
-            .record
-            .add_durably(vec![Kind::Origin(origin.into()).about(id, cluster)])?;
+        let id = renamed_id(cluster);
+        let origin = Origin { is_renamed: true, ..origin };
+        let fact = Kind::Origin(origin.into()).about(id, cluster);
+        self.engine.guard.record.add_durably(vec![fact])?;
+
         self.restart(parent).map(|_| id)
     }
 
@@ -145,12 +157,13 @@ impl<M: Machines> Groups<M> {
     /// Records the end of each pause whose member has passed the split, by applying it or by installing a snapshot.
     pub(super) fn end_passed_pauses(self: &Arc<Self>) {
         let pauses = self.engine.guard.record.journal().pauses.clone();
-        let passed =
-            pauses.into_iter().filter(|(id, (pause, _))| self.has_applied(*id, pause.index));
-        let end = |(id, (pause, cluster))| {
-            Kind::Pause(Pause { is_over: true, ..pause }).about(id, cluster)
-        };
-        let facts: Vec<_> = passed.map(end).collect();
+        let mut facts = Vec::new();
+        for (id, (pause, cluster)) in pauses {
+            if self.has_applied(id, pause.index) {
+                facts.push(Kind::Pause(Pause { is_over: true, ..pause }).about(id, cluster));
+            }
+        }
+
         if !facts.is_empty() {
             // After an error, the next visit or the next change of the record completes the update.
             let guard = Arc::clone(&self.engine.guard);
@@ -174,10 +187,7 @@ impl<M: Machines> Claim<M> {
         drop(journal);
 
         let Some((group, log)) = self.unfounded(cluster)? else {
-            let table = self.groups.table.read();
-            let is_removing =
-                table.get(&self.id).map(|entry| matches!(entry.state, State::Removing(_)));
-            drop(table);
+            let is_removing = self.groups.table.read().get(&self.id).map(Entry::is_removing);
             let is_taken = match is_removing {
                 Some(false) => !self.is_of(cluster),
                 // A later member of the child was invited, and its start was interrupted.
@@ -214,13 +224,8 @@ impl<M: Machines> Claim<M> {
         mut state: FirstState,
     ) -> Result<(), Error> {
         let booted = self.boot_by(log, |log, snapshots| {
-            found_from_state(
-                log,
-                snapshots,
-                group.member,
-                cluster,
-                state.as_deref_mut().map(|view| view as _),
-            )
+            let view = state.as_deref_mut().map(|view| view as _);
+            found_from_state(log, snapshots, group.member, cluster, view)
         })?;
         drop(state);
         self.groups.engine.log.sync()?;

@@ -30,13 +30,14 @@ pub(super) struct HandOver {
 
 impl<M: Machines> Groups<M> {
     pub(crate) fn hand_over(&self, timeout: Duration) -> Pending<(), Error> {
-        let ((resolver, handed), (waiting, round, transfers)) = (pending(), Default::default());
-        let (next_round, deadline) = (self.after(Duration::ZERO), self.after(timeout));
+        let (resolver, handed) = pending();
+        let next_round = self.after(Duration::ZERO);
+        let deadline = self.after(timeout);
         if let Some(upkeep) = &mut *self.upkeep.lock() {
             upkeep.hand_overs.push(HandOver {
-                waiting,
-                round,
-                transfers,
+                waiting: Vec::new(),
+                round: Vec::new(),
+                transfers: Vec::new(),
                 rounds: 0,
                 next_round,
                 next_search: next_round,
@@ -63,10 +64,12 @@ impl<M: Machines> Groups<M> {
         let HandOver {
             waiting, round, transfers, rounds, next_round, next_search, deadline, ..
         } = &mut pending;
-        let (timing, is_over) = (self.engine.links.timing, now >= *deadline);
+        let timing = self.engine.links.timing;
+        let is_over = now >= *deadline;
         transfers.retain(|(transfer, until)| !transfer.is_ready() && now < *until);
 
-        if is_over || waiting.is_empty() && transfers.is_empty() && now >= *next_round {
+        let is_next_round_due = waiting.is_empty() && transfers.is_empty() && now >= *next_round;
+        if is_over || is_next_round_due {
             round.retain(|group| self.is_transferable(*group));
             if round.is_empty() || is_over || now >= *next_search {
                 *round =
@@ -74,14 +77,14 @@ impl<M: Machines> Groups<M> {
                 *next_search = now + timing.election_timeout();
             }
 
-            (*waiting, *rounds, *next_round) = (round.clone(), *rounds + 1, now + timing.tick);
+            *waiting = round.clone();
+            *rounds += 1;
+            *next_round = now + timing.tick;
             if is_over || waiting.is_empty() {
                 let groups = std::mem::take(waiting);
-                pending.resolver.resolve(if groups.is_empty() {
-                    Ok(())
-                } else {
-                    Err(Error::StillLeads { groups })
-                });
+                let outcome =
+                    if groups.is_empty() { Ok(()) } else { Err(Error::StillLeads { groups }) };
+                pending.resolver.resolve(outcome);
                 return None;
             }
         }
@@ -97,10 +100,8 @@ impl<M: Machines> Groups<M> {
             let position =
                 shuffled(group, 0).wrapping_add(*rounds).checked_rem(voters.len() as u64);
             if let (Ok(node), Some(position)) = (self.node(group), position) {
-                transfers.push((
-                    node.transfer_leader(voters[position as usize]),
-                    now + timing.election_timeout(),
-                ));
+                let transfer = node.transfer_leader(voters[position as usize]);
+                transfers.push((transfer, now + timing.election_timeout()));
             }
         }
         Some(pending)

@@ -30,11 +30,12 @@ pub(super) fn mark_of(store: &GroupStore) -> Result<Option<Condition>, LogError>
 
 /// Writes the mark, which is durable after the next sync. An uninitialised log is not marked.
 pub(super) fn mark(store: &mut GroupStore, condition: Condition) -> Result<(), LogError> {
-    let (metadata, mark) = (store.state()?.metadata, Mark { condition: Some(condition.into()) });
+    let metadata = store.state()?.metadata;
     if metadata.is_empty() {
         return Ok(());
     }
 
+    let mark = Mark { condition: Some(condition.into()) };
     let metadata = Some([&metadata[..], &mark.encode_to_vec()].concat().into());
     store.append(&LogBatch { metadata, ..LogBatch::default() })
 }
@@ -53,6 +54,10 @@ pub(crate) fn adopt_copy(log: &GroupLog, record: &Record, restore: &str) -> Resu
     }
     log.sync()?;
     record.begin_restore(restore)
+}
+
+fn is_held<R>(state: &State<R>) -> bool {
+    matches!(state, State::Down(error) if matches!(**error, Error::Held { .. }))
 }
 
 impl<M: Machines> Groups<M> {
@@ -81,7 +86,6 @@ impl<M: Machines> Groups<M> {
             return Ok(());
         }
 
-        let is_held = |state: &State<_>| matches!(state, State::Down(error) if matches!(**error, Error::Held { .. }));
         let has_marks = self.table.read().values().any(|entry| is_held(&entry.state));
         self.check_running()?; // a host that stops has an empty table
         record.set_marks(has_marks)

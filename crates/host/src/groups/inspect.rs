@@ -20,12 +20,13 @@ impl<M: Machines> Claim<M> {
     pub(super) fn inspect(&self, store: &GroupStore) -> Result<Report, ApplyError> {
         let _scope = self.groups.engine.log_scope(self.id).enter();
         let group = GroupMember { id: self.id, member: store.member() };
-        let (snapshots, mode) =
-            (self.groups.settings.snapshots.store(group), self.groups.engine.scheduler.mode);
+        let snapshots = self.groups.settings.snapshots.store(group);
+        let mode = self.groups.engine.scheduler.mode;
         let committed = mode.with_ids(|| {
             replay(store, &*snapshots, NoState::default(), UncommittedTail::Discard)
         })?;
-        let (commit, last_index) = (committed.commit_index, committed.last_index);
+        let commit = committed.commit_index;
+        let last_index = committed.last_index;
 
         // The stored commit index may lag. So the group's voters may be those at that index, or those at the last one.
         let ends =
@@ -64,11 +65,7 @@ pub(super) fn describe(
     quorums.dedup();
     let listed = cluster.members().map(|member| member.id);
     let members: BTreeSet<_> = listed.chain(quorums.iter().flatten().copied()).collect();
-    let rejoins = |learner: &&Member| {
-        cluster.epoch() > 0
-            && cluster.awaits_promotion(learner.id)
-            && replaced_by(&learner.peer_urls).is_none()
-    };
+    let joining = cluster.learners().filter(|learner| is_rejoining(cluster, learner));
 
     Report {
         group: group.id,
@@ -78,7 +75,14 @@ pub(super) fn describe(
         quorums: quorums.into_iter().map(|ids| Voters { ids }).collect(),
         members: members.into_iter().collect(),
         removed: cluster.removed().iter().copied().collect(),
-        joining: cluster.learners().filter(rejoins).map(|learner| learner.id).collect(),
+        joining: joining.map(|learner| learner.id).collect(),
         ..Report::default()
     }
+}
+
+/// Whether a learner is a survivor that rejoins its rescued group, and not the new member of a move.
+fn is_rejoining(cluster: &Cluster, learner: &Member) -> bool {
+    cluster.epoch() > 0
+        && cluster.awaits_promotion(learner.id)
+        && replaced_by(&learner.peer_urls).is_none()
 }

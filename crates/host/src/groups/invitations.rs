@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use oarlock_host_core::members::{founders, generation_of};
-use oarlock_host_core::origin::{Creation, Origin};
+use oarlock_host_core::origin::{Creation, Origin, Split};
 use oarlock_raftnode::NodeHandle;
 use oarlock_raftnode::membership::Cluster;
 
@@ -31,6 +31,20 @@ fn has_committed<R: Send + 'static>(child: &NodeHandle<R>) -> bool {
 /// Whether an invited child has had a leader. A child's members publish their birth ids after its first election.
 fn has_had_leader(child: &Cluster) -> bool {
     child.members().any(|member| child.birth(member.id).is_some())
+}
+
+/// Whether the encoded `members` are readable, and show that `member` has never run.
+fn is_unborn(members: &[u8], member: u64) -> bool {
+    Cluster::decode(members).is_ok_and(|cluster| cluster.birth(member).is_none())
+}
+
+/// Whether `node` is the member that a `RivalWon` note addresses, and has committed nothing.
+fn is_losing_rival<R: Send + 'static>(node: &NodeHandle<R>, note: Note) -> bool {
+    let own = node.cluster();
+    node.id() == note.to
+        && own.id() == note.cluster
+        && is_of_history(own.history(), note.history)
+        && !has_committed(node)
 }
 
 impl<M: Machines> Groups<M> {
@@ -75,7 +89,8 @@ impl<M: Machines> Groups<M> {
             return;
         }
 
-        let (own, is_founder) = (self.engine.guard.host, generation_of(invitation.member) == 0);
+        let own = self.engine.guard.host;
+        let is_founder = generation_of(invitation.member) == 0;
         // A founder begins with the keys of all its group's descendants, so it must start before any of them.
         let missed = invitation.origin.creation.clone().filter(|creation| {
             (creation.group == id) == is_founder
@@ -87,15 +102,12 @@ impl<M: Machines> Groups<M> {
         };
 
         self.in_unclaimed_job(id, move |groups| {
-            let is_new = |cluster: Cluster| cluster.birth(own.into()).is_none();
-            if is_founder && !Cluster::decode(&invitation.members).is_ok_and(is_new) {
+            if is_founder && !is_unborn(&invitation.members, own.into()) {
                 return; // the founder has run before, on another directory
             }
-            match groups.create_everywhere(
-                first,
-                &founders.into_iter().collect(),
-                Founding::Invited,
-            ) {
+
+            let founders = founders.into_iter().collect();
+            match groups.create_everywhere(first, &founders, Founding::Invited) {
                 // In a restore, the rescue gives this founder a tombstone, and waits for the join (H19).
                 Ok(_) | Err(Error::Removed { .. } | Error::Restoring) => {}
                 Err(Error::Stopped) => return,
@@ -112,9 +124,8 @@ impl<M: Machines> Groups<M> {
 
     /// Asks the `inviter` to invite this host's `member` again soon.
     pub(super) fn defer(&self, group: u64, inviter: u64, member: u64) {
-        let subject = Subject::Deferred;
         self.engine.links.send_note(Note {
-            subject,
+            subject: Subject::Deferred,
             group,
             cluster: 0,
             history: 0,
@@ -138,15 +149,13 @@ impl<M: Machines> Groups<M> {
     }
 
     /// Removes the local member of a child that has elected a leader under its other id (H14).
-    pub(super) fn yield_to_rival(self: &Arc<Self>, Note { group, cluster, history, to, .. }: Note) {
+    pub(super) fn yield_to_rival(self: &Arc<Self>, note: Note) {
+        let group = note.group;
         self.in_job(group, move |claim| {
-            let is_meant = |node: NodeHandle<_>| {
-                let own = node.cluster();
-                (node.id(), own.id()) == (to, cluster) && is_of_history(own.history(), history) && !has_committed(&node)
-            };
-            if claim.groups.started_node(group).is_ok_and(is_meant)
-                && let Err(error) = claim.begin_removal()
-            {
+if !claim.groups.started_node(group).is_ok_and(|node| is_losing_rival(&node, note)) {
+return;
+}
+if let Err(error) = claim.begin_removal() {
                 let host = claim.groups.engine.guard.host;
                 log::warn!("host {host} cannot remove group {group}, which serves under another id: {error:?}");
             }
@@ -154,7 +163,8 @@ impl<M: Machines> Groups<M> {
     }
 
     fn queue_join(self: &Arc<Self>, id: u64, invitation: Invitation) {
-        let (host, member) = (self.engine.guard.host, invitation.member);
+        let host = self.engine.guard.host;
+        let member = invitation.member;
         if generation_of(member) == 0 {
             return;
         }
@@ -168,37 +178,39 @@ impl<M: Machines> Groups<M> {
             Err(error) => log::warn!("host {host} cannot join group {id}: {error:?}"),
         });
     }
+
+    fn is_down(&self, id: u64) -> bool {
+        matches!(self.started_node(id), Err(Error::Down { .. }))
+    }
+
+    /// Whether the local parent is down, or has not reached this split.
+    fn has_yet_to_apply(&self, split: Split) -> bool {
+        let cluster = self.replica(split.parent).map(|parent| parent.endpoint.cluster_id());
+        let applied = self.started_node(split.parent).map(|parent| parent.vitals().applied);
+        let is_behind =
+            cluster == Some(split.cluster) && applied.is_ok_and(|applied| applied < split.index);
+        self.is_down(split.parent) || is_behind
+    }
 }
 
 impl<M: Machines> Claim<M> {
     /// Whether a local parent will create this group from its own data by a split (H13).
     pub(super) fn awaits_split(&self, origin: &Origin) -> bool {
-        let is_down = |id| matches!(self.groups.started_node(id), Err(Error::Down { .. }));
-        let is_behind = origin.split.is_some_and(|split| {
-            let cluster =
-                self.groups.replica(split.parent).map(|parent| parent.endpoint.cluster_id());
-            let applied =
-                self.groups.started_node(split.parent).map(|parent| parent.vitals().applied);
-            is_down(split.parent)
-                || cluster == Some(split.cluster)
-                    && applied.is_ok_and(|applied| applied < split.index)
-        });
-        let first = origin
-            .creation
-            .as_ref()
-            .map(|creation| creation.group)
-            .filter(|first| *first != self.id);
-        let awaits = is_behind || first.is_some_and(is_down);
-        if awaits {
-            let parent = origin.split.and_then(|split| self.groups.replica(split.parent));
-            if let Some(parent) = parent {
-                parent.endpoint.wake_if_dormant();
-            }
-            self.groups.deferrals.fetch_add(1, Relaxed);
-            let (host, id) = (self.groups.engine.guard.host, self.id);
-            log::info!("host {host} defers group {id}, because its parent here has yet to split");
+        let is_behind = origin.split.is_some_and(|split| self.groups.has_yet_to_apply(split));
+        let first = origin.creation.as_ref().map(|creation| creation.group);
+        let first = first.filter(|first| *first != self.id);
+        if !is_behind && !first.is_some_and(|first| self.groups.is_down(first)) {
+            return false;
         }
-        awaits
+
+        if let Some(parent) = origin.split.and_then(|split| self.groups.replica(split.parent)) {
+            parent.endpoint.wake_if_dormant();
+        }
+        self.groups.deferrals.fetch_add(1, Relaxed);
+        let host = self.groups.engine.guard.host;
+        let id = self.id;
+        log::info!("host {host} defers group {id}, because its parent here has yet to split");
+        true
     }
 
     /// Whether this host has the same child under its other id, the *rival*. The host must then not help the invited
@@ -216,15 +228,12 @@ impl<M: Machines> Claim<M> {
             && winner.id() == cluster.id()
             && has_committed(&node)
         {
-            let (subject, history) =
-                (Subject::RivalWon, winner.history().map_or(0, |history| history.id));
-            let (group, cluster, from) = (self.id, cluster.id(), node.id());
             self.groups.engine.links.send_note(Note {
-                subject,
-                group,
-                cluster,
-                history,
-                from,
+                subject: Subject::RivalWon,
+                group: self.id,
+                cluster: cluster.id(),
+                history: winner.history().map_or(0, |history| history.id),
+                from: node.id(),
                 to: inviter,
             });
             return Ok(true);

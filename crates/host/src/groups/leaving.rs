@@ -15,7 +15,6 @@ use oarlock_host_core::members::host_of;
 use oarlock_host_core::origin::Origin;
 use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::bootstrap::BootError;
-use oarlock_raftnode::membership::Member;
 use oarlock_raftnode::{NodeEnd, NodeHandle, Pending, ReadError};
 
 use super::table::{Claim, Entry, Groups, State};
@@ -74,6 +73,32 @@ fn is_alone_and_done<R: Send + 'static>(node: &NodeHandle<R>, replica: &Replica)
     replica.unapplied() == 0 && node.cluster().members().len() == 1
 }
 
+/// Whether a member that is down with this error could start at another try.
+fn may_start_again(error: &Error) -> bool {
+    match error {
+        Error::Held { .. } => false,
+        Error::Boot { source, .. } => !matches!(**source, BootError::Verdict { .. }),
+        _ => true,
+    }
+}
+
+/// Whether `entry` is the member that a leaving peer's `note` asks about.
+fn is_addressed<R>(entry: &Entry<R>, note: Note, asks_any_member: bool) -> bool {
+    if entry.group.member != note.to && !asks_any_member {
+        return false;
+    }
+    match &entry.state {
+        State::Started { replica, .. } => {
+            // If a group was bootstrapped twice, both histories use the same member ids (H12).
+            replica.endpoint.cluster_id() == note.cluster
+                && (note.history == 0 || [0, note.history].contains(&replica.history()))
+                && !(asks_any_member && replica.log.last_index() == 0)
+        }
+        State::Down(_) => true,
+        State::Removing(_) => false,
+    }
+}
+
 fn hosts_of(members: impl Iterator<Item = u64>) -> Vec<u32> {
     BTreeSet::from_iter(members.map(host_of)).into_iter().collect()
 }
@@ -87,12 +112,15 @@ impl<M: Machines> Groups<M> {
             return if has_failed { claim.begin_removal() } else { Ok(()) };
         }
 
-        let is_done = |(node, replica): (_, Arc<_>)| is_alone_and_done(&node, &replica);
         // Check `runs` first, because a pause is recorded before the node ends.
-        let stays =
-            (self.runs(id) || self.is_paused(id)) && !self.started_member(id).is_some_and(is_done);
+        let may_apply = self.runs(id) || self.is_paused(id);
+        let stays = may_apply
+            && !self
+                .started_member(id)
+                .is_some_and(|(node, replica)| is_alone_and_done(&node, &replica));
         let member = self.table.read().get(&id).map(|entry| entry.group.member);
-        let (true, Some(member), Some(cluster)) = (stays, member, claim.cluster_id()) else {
+        let identity = member.zip(claim.cluster_id());
+        let Some((member, cluster)) = identity.filter(|_| stays) else {
             return claim.begin_removal();
         };
 
@@ -163,32 +191,35 @@ impl<M: Machines> Groups<M> {
     fn awaited(&self, id: u64) -> Option<Awaited> {
         let Some((node, replica)) = self.started_member(id) else {
             let Err(Error::Down { source, .. }) = self.started_node(id) else { return None };
-            let may_start = match &*source {
-                Error::Held { .. } => false,
-                Error::Boot { source, .. } => !matches!(**source, BootError::Verdict { .. }),
-                _ => true,
-            };
-            return Some(if may_start { Awaited::Restart } else { Awaited::Discard });
+            return Some(if may_start_again(&source) {
+                Awaited::Restart
+            } else {
+                Awaited::Discard
+            });
         };
 
         // Check `node.end()` first, because collisions and pauses are recorded before the node ends.
-        let (has_ended, is_paused) = (node.end().is_some(), self.is_paused(id));
+        let has_ended = node.end().is_some();
+        let is_paused = self.is_paused(id);
         if has_ended && self.collisions.lock().contains_key(&id) {
             return Some(Awaited::RenameChild);
         }
 
         let earlier = self.voters_that_need_a_majority(id);
         let leavers = self.leavers.read();
-        let (leaver, vitals) = (leavers.members.get(&id)?, node.vitals());
-        let unless_stopped = |awaited| match (vitals.is_quarantined, has_ended) {
-            (true, _) => Some(Awaited::Discard),
-            (false, true) => Some(Awaited::Restart),
-            (false, false) => Some(awaited),
+        let leaver = leavers.members.get(&id)?;
+        let vitals = node.vitals();
+        // A member in quarantine, or one that has ended, makes no progress by itself.
+        let obstacle = if vitals.is_quarantined {
+            Some(Awaited::Discard)
+        } else {
+            has_ended.then_some(Awaited::Restart)
         };
+
         // The group may keep committing without this member, so the member applies only up to its read index.
         let known = leaver.read_index.filter(|_| !has_ended).unwrap_or(vitals.commit);
         if vitals.applied < known.max(leaver.covered).min(replica.log.last_index()) {
-            return unless_stopped(Awaited::Apply);
+            return obstacle.or(Some(Awaited::Apply));
         }
 
         let has_applied_log = replica.unapplied() == 0;
@@ -197,10 +228,11 @@ impl<M: Machines> Groups<M> {
         let is_gone = |member: u64| {
             leaver.gone.contains(&member)
                 || !self.engine.links.contains(host_of(member))
-                || has_applied_log && self.engine.guard.record.is_lost(host_of(member))
+                || (has_applied_log && self.engine.guard.record.is_lost(host_of(member)))
         };
 
-        let (voters, cluster) = (self.awaited_voters(&node, &replica), node.cluster());
+        let voters = self.awaited_voters(&node, &replica);
+        let cluster = node.cluster();
         let others = voters.iter().copied().filter(|id| *id != node.id() && !is_gone(*id));
         let left = others.clone().count() + usize::from(voters.contains(&node.id()));
         let may_have_majority = match cluster.voters().count() {
@@ -210,9 +242,10 @@ impl<M: Machines> Groups<M> {
 
         let is_released = leaver.knows_commits(&replica)
             || is_alone_and_done(&node, &replica)
-            || vitals.is_quarantined && has_applied_log;
-        if is_paused || may_have_majority && !is_released {
-            return unless_stopped(Awaited::Majority { hosts: hosts_of(others) });
+            || (vitals.is_quarantined && has_applied_log);
+        let awaits_majority = may_have_majority && !is_released;
+        if is_paused || awaits_majority {
+            return obstacle.or(Some(Awaited::Majority { hosts: hosts_of(others) }));
         }
 
         let hosts =
@@ -238,10 +271,11 @@ impl<M: Machines> Groups<M> {
     }
 
     fn may_leave(&self, id: u64) -> bool {
-        let lacks_proofs =
-            |member: &Member| self.engine.guard.record.lacks_proofs(host_of(member.id));
-        let is_mixed =
-            self.started_node(id).is_ok_and(|node| node.cluster().members().any(lacks_proofs));
+        let record = &self.engine.guard.record;
+        let is_mixed = self.started_node(id).is_ok_and(|node| {
+            node.cluster().members().any(|member| record.lacks_proofs(host_of(member.id)))
+        });
+
         // A query from an earlier visit has given the peers one visit interval to answer with their proofs.
         let least = if is_mixed { QUESTIONS_BESIDE_EARLIER_RELEASE } else { 1 };
         let has_asked =
@@ -264,7 +298,9 @@ impl<M: Machines> Groups<M> {
         let mut ready = Vec::new();
         for id in ids {
             self.advance_read(id);
-            ready.extend(self.may_leave(id).then_some(id));
+            if self.may_leave(id) {
+                ready.push(id);
+            }
             self.invite_absent_voters(id);
             let visits = self.count_visit(id);
             if visits < WARN_VISITS || visits.is_multiple_of(SLOW_VISITS) {
@@ -316,7 +352,8 @@ impl<M: Machines> Groups<M> {
         let needs_votes = !gone.is_empty()
             && replica.unapplied() > 0
             && matches!(self.awaited(id), Some(Awaited::Majority { .. }));
-        if !replica.endpoint.needs_votes.swap(needs_votes, Relaxed) && needs_votes {
+        let needed_votes = replica.endpoint.needs_votes.swap(needs_votes, Relaxed);
+        if needs_votes && !needed_votes {
             for member in gone {
                 replica.endpoint.invite_soon(member);
             }
@@ -342,7 +379,9 @@ impl<M: Machines> Groups<M> {
         let own = self.started_member(group).filter(|(node, replica)| !replica.is_replaying(node));
         let Some((node, replica)) = own else { return };
 
-        let (cluster, from, proof) = (replica.endpoint.cluster_id(), node.id(), replica.proof());
+        let cluster = replica.endpoint.cluster_id();
+        let from = node.id();
+        let proof = replica.proof();
         let deleted = self.deletion_of(&replica);
         let subject = if deleted.is_some() { Subject::LeavingDeleted } else { Subject::Leaving };
         // The group may have got its history id after the deletion was recorded.
@@ -372,20 +411,14 @@ impl<M: Machines> Groups<M> {
 
     /// Answers a member that is about to leave, and has sent this proof.
     pub(super) fn answer_leaver(&self, note: Note, proof: Option<&Proof>) {
-        let Note { group, cluster, history, to, .. } = note;
+        let Note { group, cluster, .. } = note;
         let asks_any_member = proof.is_some_and(|proof| proof.end().0 == 0);
-        let is_here = |entry: &Entry<_>| match &entry.state {
-            _ if entry.group.member != to && !asks_any_member => false,
-            State::Started { replica, .. } => {
-                // If a group was bootstrapped twice, both histories use the same member ids (H12).
-                replica.endpoint.cluster_id() == cluster
-                    && (history == 0 || [0, history].contains(&replica.history()))
-                    && !(asks_any_member && replica.log.last_index() == 0)
-            }
-            State::Down(_) => true,
-            State::Removing(_) => false,
-        };
-        if !self.table.read().get(&group).is_some_and(is_here) {
+        let is_here = self
+            .table
+            .read()
+            .get(&group)
+            .is_some_and(|entry| is_addressed(entry, note, asks_any_member));
+        if !is_here {
             let journal = self.engine.guard.record.journal();
             let left =
                 journal.proof(group, cluster).or_else(|| journal.proof_of_split(group, cluster));
@@ -395,8 +428,8 @@ impl<M: Machines> Groups<M> {
 
         // An earlier release stores no final proof, so the sender must stay until the local member has a read index.
         let leaves_too = note.subject == Subject::LeavingDeleted || self.is_leaving(group);
-        let is_needed = proof.is_none() && leaves_too && self.needs_majority(group)
-            || !self.voters_that_need_a_majority(group).is_empty();
+        let needs_read_index = proof.is_none() && leaves_too && self.needs_majority(group);
+        let is_needed = needs_read_index || !self.voters_that_need_a_majority(group).is_empty();
         let subject = if is_needed { Subject::Needed } else { Subject::NotNeeded };
         self.engine.links.send_note(note.answer(subject));
     }
@@ -407,22 +440,25 @@ impl<M: Machines> Groups<M> {
     fn voters_that_need_a_majority(&self, parent: u64) -> Vec<u64> {
         let Ok(node) = self.started_node(parent) else { return Vec::new() };
 
-        let (record, cluster) = (&self.engine.guard.record, node.cluster());
-        let may_return = |host| self.engine.links.contains(host) && !record.is_lost(host);
+        let record = &self.engine.guard.record;
+        let cluster = node.cluster();
         let mut voters = Vec::from_iter(cluster.voters().map(|voter| voter.id));
-        voters.retain(|id| record.lacks_proofs(host_of(*id)) && may_return(host_of(*id)));
+        voters.retain(|id| {
+            let host = host_of(*id);
+            record.lacks_proofs(host) && self.engine.links.contains(host) && !record.is_lost(host)
+        });
         if let Some(leaver) = self.leavers.read().members.get(&parent) {
             voters.retain(|id| !leaver.gone.contains(id));
         }
 
-        let children =
-            if voters.is_empty() { Vec::new() } else { record.journal().children(parent) };
-        let mut nodes = children.into_iter().filter_map(|child| self.node(child).ok());
-        if nodes.any(|child| child.vitals().commit == Group::FORK_INDEX) {
-            voters
-        } else {
-            Vec::new()
+        if voters.is_empty() {
+            return voters;
         }
+
+        let children = record.journal().children(parent);
+        let mut nodes = children.into_iter().filter_map(|child| self.node(child).ok());
+        let has_uncommitted_child = nodes.any(|child| child.vitals().commit == Group::FORK_INDEX);
+        if has_uncommitted_child { voters } else { Vec::new() }
     }
 
     /// Whether a member that is leaving, or is about to, may need its peers to apply its committed entries.
@@ -436,34 +472,36 @@ impl<M: Machines> Groups<M> {
 
     /// Handles a peer's answer to a leaving member. First pass the answer's proof to [`hear_proof`](Self::hear_proof).
     pub(super) fn hear_answer(&self, Note { subject, group, cluster, from, to, .. }: Note) {
-        let is_asker = |replica: Arc<Replica>| {
-            (replica.group.member, replica.endpoint.cluster_id()) == (to, cluster)
-        };
-        if self.replica(group).is_some_and(is_asker)
-            && let Some(leaver) = self.leavers.write().members.get_mut(&group)
-        {
-            leaver.gone.remove(&from);
-            leaver.needed_by.remove(&from);
-            match subject {
-                Subject::Gone => _ = leaver.gone.insert(from),
-                Subject::Needed => _ = leaver.needed_by.insert(from),
-                _ => {}
-            }
+        let is_asker = self.replica(group).is_some_and(|replica| {
+            replica.group.member == to && replica.endpoint.cluster_id() == cluster
+        });
+        if !is_asker {
+            return;
+        }
+
+        let mut leavers = self.leavers.write();
+        let Some(leaver) = leavers.members.get_mut(&group) else { return };
+        leaver.gone.remove(&from);
+        leaver.needed_by.remove(&from);
+        match subject {
+            Subject::Gone => _ = leaver.gone.insert(from),
+            Subject::Needed => _ = leaver.needed_by.insert(from),
+            _ => {}
         }
     }
 
     /// Lets the local member of a group, whether or not it is leaving, commit the entries that a proof covers.
     pub(super) fn hear_proof(&self, group: u64, cluster: u64, proof: &Proof) {
-        let is_meant =
-            |own: &Arc<Replica>| own.endpoint.cluster_id() == cluster && own.accepts(proof);
-        let Some(replica) = self.replica(group).filter(is_meant) else { return };
+        let Some(replica) = self.replica(group) else { return };
+        if replica.endpoint.cluster_id() != cluster || !replica.accepts(proof) {
+            return;
+        }
         let covered = replica.commit_covered(proof);
 
         if let Some(leaver) = self.leavers.write().members.get_mut(&group) {
             leaver.covered = leaver.covered.max(covered);
-            if proof.is_final
-                && (proof.follows_deletion || !leaver.is_deleted)
-                && leaver.final_proof.as_ref().is_none_or(|known| known.end() < proof.end())
+            let is_final = proof.is_final && (proof.follows_deletion || !leaver.is_deleted);
+            if is_final && leaver.final_proof.as_ref().is_none_or(|known| known.end() < proof.end())
             {
                 leaver.final_proof = Some(proof.clone());
             }
@@ -502,23 +540,19 @@ impl<M: Machines> Groups<M> {
 impl<M: Machines> Claim<M> {
     /// Hides a member whose removal is in the journal. After a restart, its wait begins anew.
     pub(super) fn begin_leaving(&self) {
-        let is_kept = |entry: &Entry<_>| !matches!(entry.state, State::Removing(_));
-        if self.groups.table.read().get(&self.id).is_some_and(is_kept) {
-            self.hide(
-                self.groups
-                    .replica(self.id)
-                    .is_some_and(|own| self.groups.deletion_of(&own).is_some()),
-            );
-            self.groups.advance_read(self.id);
+        if self.groups.table.read().get(&self.id).is_none_or(Entry::is_removing) {
+            return;
         }
+
+        let replica = self.groups.replica(self.id);
+        let is_deleted = replica.is_some_and(|own| self.groups.deletion_of(&own).is_some());
+        self.hide(is_deleted);
+        self.groups.advance_read(self.id);
     }
 
     /// Hides the group's member from the application. The member need not have started yet.
     pub(super) fn hide(&self, is_deleted: bool) {
-        self.groups
-            .leavers
-            .write()
-            .members
-            .insert(self.id, Leaver { is_deleted, ..Leaver::default() });
+        let leaver = Leaver { is_deleted, ..Leaver::default() };
+        self.groups.leavers.write().members.insert(self.id, leaver);
     }
 }

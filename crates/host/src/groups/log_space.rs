@@ -41,7 +41,8 @@ impl<M: Machines> Groups<M> {
     /// disk, one visit in [`FULL_DISK_VISITS`] lowers the budget to half of the live bytes, but not below a segment,
     /// because less frees no file.
     fn update_log_budget(&self, space: &mut LogSpace) -> u64 {
-        let (log, host) = (&self.engine.log, self.engine.guard.host);
+        let log = &self.engine.log;
+        let host = self.engine.guard.host;
         let is_full = log.space() != Space::Enough;
         match (space.full_visits, is_full) {
             (None, true) => log::warn!(
@@ -75,11 +76,13 @@ impl<M: Machines> Groups<M> {
         ended: &BTreeSet<u64>,
     ) {
         space.restart_pause = space.restart_pause.saturating_sub(1);
-        let (has_room, is_time) = (space.full_visits.is_none(), space.restart_pause == 0);
+        let has_room = space.full_visits.is_none();
+        let is_time = space.restart_pause == 0;
         let down = space.down.get_or_insert_with(|| self.ids().into_iter().collect());
         down.extend(ended);
 
-        let (mut due, mut has_tried) = (Vec::new(), false);
+        let mut due = Vec::new();
+        let mut has_tried = false;
         down.retain(|id| {
             let (is_down, is_urgent) = match self.started_node(*id).map(|node| node.end()) {
                 Ok(end) => match end.as_ref().and_then(|end| end.error()) {
@@ -90,7 +93,9 @@ impl<M: Machines> Groups<M> {
             };
             let may_fit = is_down && is_time && (has_room || self.is_leaving(*id));
             has_tried |= may_fit;
-            due.extend((is_urgent || may_fit).then_some(*id));
+            if is_urgent || may_fit {
+                due.push(*id);
+            }
             is_down
         });
 
@@ -113,16 +118,20 @@ impl<M: Machines> Groups<M> {
     /// Asks the groups with the longest logs to compact, while the logs exceed their budget. The log of a group that
     /// has ended or hangs does not count: it cannot shrink, and the others would take snapshots in vain.
     pub(super) fn limit_log(&self, space: &mut LogSpace) {
-        let (budget, before) = (self.update_log_budget(space), std::mem::take(&mut space.lagging));
+        let budget = self.update_log_budget(space);
+        let before = std::mem::take(&mut space.lagging);
         if self.engine.log.live_bytes() <= budget {
             return;
         }
 
         let mut groups = Vec::new();
         for (node, replica) in self.started() {
-            let (id, vitals) = (replica.group.id, node.vitals());
+            let id = replica.group.id;
+            let vitals = node.vitals();
             let lags = vitals.applied < vitals.commit;
-            space.lagging.extend(lags.then_some((id, vitals.applied)));
+            if lags {
+                space.lagging.insert(id, vitals.applied);
+            }
             let may_hang = lags && before.get(&id).is_none_or(|then| *then == vitals.applied);
             if !may_hang && node.end().is_none() {
                 groups.push((replica.log_bytes(), vitals.applied, node));
@@ -148,9 +157,11 @@ fn lacks_space(error: &(dyn std::error::Error + 'static)) -> bool {
         Some(wrapper) => wrapper.get_ref().map(|inner| inner as _), // its `source` skips that error
         None => cause.source(),
     });
-    let is_shortage =
-        |error: &io::Error| NoRoom::of(error).is_some() || is_out_of_descriptors(error);
     causes.any(|cause| cause.downcast_ref().is_some_and(is_shortage))
+}
+
+fn is_shortage(error: &io::Error) -> bool {
+    NoRoom::of(error).is_some() || is_out_of_descriptors(error)
 }
 
 #[cfg(test)]

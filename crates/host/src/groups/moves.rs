@@ -55,7 +55,8 @@ impl<M: Machines> Groups<M> {
         match self.node(group).and_then(|node| self.check_target(to).map(|()| node)) {
             Ok(_) if from == to => resolver.resolve(Err(Error::HasMember { group, host: to })),
             Ok(node) => {
-                let (step, deadline) = (Step::Reading(node.read_index()), self.after(timeout));
+                let step = Step::Reading(node.read_index());
+                let deadline = self.after(timeout);
                 if let Some(upkeep) = &mut *self.upkeep.lock() {
                     upkeep.moves.push(Move {
                         group,
@@ -115,10 +116,8 @@ impl<M: Machines> Groups<M> {
             let Some(old) = due_removal(&cluster, node.id()) else { return false };
             if change.as_ref().is_none_or(Pending::is_ready) {
                 // The request is conditional, because another change may have removed this member instead.
-                *change =
-                    Some(node.request_change(
-                        ChangeRequest::new(Change::Remove(old)).expecting(&cluster),
-                    ));
+                let request = ChangeRequest::new(Change::Remove(old)).expecting(&cluster);
+                *change = Some(node.request_change(request));
             }
             true
         });
@@ -130,11 +129,8 @@ impl<R: Send + 'static> Move<R> {
     fn advance(&mut self) -> Result<bool, Error> {
         let Self { group, from, to, ref node, .. } = *self;
         let cluster = node.cluster();
-        let (old, new) = (member_on(&cluster, from), member_on(&cluster, to));
-        let is_replacing = |member: &Member| {
-            replaced_by(&member.peer_urls).is_some_and(|old| cluster.member(old).is_some())
-        };
-        let read_again = || Step::Reading(node.read_index());
+        let old = member_on(&cluster, from);
+        let new = member_on(&cluster, to);
 
         match &self.step {
             Step::Reading(read) if !read.is_ready() => return Ok(false),
@@ -161,9 +157,7 @@ impl<R: Send + 'static> Move<R> {
         // The move may have been cancelled or completed since the last tick.
         if let Some((old, successor)) = self.requested
             && (cluster.is_removed(successor)
-                || new.is_some_and(|new| {
-                    replaced_by(&new.peer_urls) == Some(old) && new.id == successor
-                }))
+                || new.is_some_and(|new| is_successor(new, old, successor)))
         {
             self.step = Step::Replacing { old, successor };
             return self.advance();
@@ -184,15 +178,20 @@ impl<R: Send + 'static> Move<R> {
             Step::Replacing { .. } => false,
         };
 
-        // If a member on `from` was already removed, this call repeats a completed move.
-        let has_left = || cluster.removed().iter().any(|id| host_of(*id) == from);
+        if !is_current {
+            self.step = Step::Reading(node.read_index());
+            return Ok(false);
+        }
+
         self.step = match (old.filter(|old| old.is_voter()), new) {
-            _ if !is_current => read_again(),
-            (_, Some(new)) if old.is_none() && new.is_voter() && has_left() => return Ok(true),
+            // If a member on `from` was already removed, this call repeats a completed move.
+            (_, Some(new)) if old.is_none() && new.is_voter() && has_left(&cluster, from) => {
+                return Ok(true);
+            }
             (Some(_), Some(_)) => return Err(Error::HasMember { group, host: to }),
             (None, _) => return Err(Error::NoVoter { group, host: from }),
             // The new member might remove a successor before that successor has removed its own predecessor.
-            (Some(_), None) if cluster.members().any(is_replacing) => {
+            (Some(_), None) if has_replacement(&cluster) => {
                 return Err(Error::MoveUnderWay { group });
             }
             (Some(old), None) => {
@@ -204,6 +203,21 @@ impl<R: Send + 'static> Move<R> {
         };
         Ok(false)
     }
+}
+
+fn is_successor(member: &Member, old: u64, successor: u64) -> bool {
+    member.id == successor && replaced_by(&member.peer_urls) == Some(old)
+}
+
+/// Whether the group has removed a member on `host`.
+fn has_left(cluster: &Cluster, host: u32) -> bool {
+    cluster.removed().iter().any(|id| host_of(*id) == host)
+}
+
+/// Whether some member has yet to remove the member that it replaces.
+pub(super) fn has_replacement(cluster: &Cluster) -> bool {
+    let mut replaced = cluster.members().filter_map(|member| replaced_by(&member.peer_urls));
+    replaced.any(|old| cluster.member(old).is_some())
 }
 
 /// Whether a retry cannot succeed.

@@ -60,12 +60,12 @@ pub(super) fn plan(
         // How many groups each host leads beyond its quota.
         let mut surplus: BTreeMap<u32, i64> =
             quotas(&class).map(|(host, quota)| (host, -quota)).collect();
-        let led = || class.iter().filter(|view| view.leader != 0);
-        for view in led() {
+        let led = class.iter().filter(|view| view.leader != 0);
+        for view in led.clone() {
             *surplus.entry(host_of(view.leader)).or_default() += 1;
         }
 
-        for &&GroupView { group, leader, term, ref candidates, .. } in led() {
+        for &&GroupView { group, leader, term, ref candidates, .. } in led {
             let taker = candidates.iter().copied().find(|voter| surplus[&host_of(*voter)] < 0);
             if let Some(to) = taker.filter(|_| surplus[&host_of(leader)] > 0 && !is_fixed(group)) {
                 surplus.entry(host_of(leader)).and_modify(|count| *count -= 1);
@@ -81,11 +81,15 @@ pub(super) fn plan(
 /// How many groups of a class each candidate's host should lead. The remainder is assigned in the campaign order of the
 /// first group (H8). That order differs from class to class, and lets a class of one group keep its first leader.
 fn quotas(class: &[&GroupView]) -> impl Iterator<Item = (u32, i64)> + use<> {
-    let (mut order, groups) = (class[0].candidates.clone(), class.len());
+    let mut order = class[0].candidates.clone();
     order.sort_by_key(|member| Reverse(shuffled(class[0].group, *member)));
+
+    let groups = class.len();
     let hosts = order.len();
-    let quota = move |rank| (groups / hosts + usize::from(rank < groups % hosts)) as i64;
-    order.into_iter().enumerate().map(move |(rank, member)| (host_of(member), quota(rank)))
+    order.into_iter().enumerate().map(move |(rank, member)| {
+        let quota = groups / hosts + usize::from(rank < groups % hosts);
+        (host_of(member), quota as i64)
+    })
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use oarlock_grouplog::Error as LogFault;
 use oarlock_host_core::members::GroupMember;
 use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::bootstrap::{Verdict, stored_verdict};
-use oarlock_raftnode::{ApplyError, LogStore, NodeEnd, Space};
+use oarlock_raftnode::{ApplyError, LogStore, NodeEnd, NodeHandle, Space};
 
 use super::table::{Claim, Entry, Groups, Removal, State};
 use crate::journal::Kind;
@@ -34,22 +34,22 @@ enum Step {
     Complete,
 }
 
+/// Whether a member that the node does not know has refused it as removed. A node accepts its removal only from members
+/// that it knows, and a node that lags far may know none of them. So the host acts on such refusals.
+fn is_removed_by_stranger<R: Send + 'static>(node: &NodeHandle<R>, replica: &Replica) -> bool {
+    replica.endpoint.removed_by().is_some_and(|by| node.cluster().member(by).is_none())
+}
+
 impl<R: Send + 'static> Entry<R> {
     fn due_step(&self) -> Option<Step> {
         match &self.state {
             State::Started { node, replica, .. } => {
-                // A node accepts its removal only from members that it knows, and a node that lags far may know none of
-                // them. So the host acts on refusals from unknown members.
-                let is_told = || {
-                    replica
-                        .endpoint
-                        .removed_by()
-                        .is_some_and(|by| node.cluster().member(by).is_none())
-                };
                 let is_removed = match node.end() {
                     Some(NodeEnd::Removed) => true,
-                    Some(_) => node.vitals().is_quarantined && is_told(),
-                    None => is_told(),
+                    Some(_) => {
+                        node.vitals().is_quarantined && is_removed_by_stranger(node, replica)
+                    }
+                    None => is_removed_by_stranger(node, replica),
                 };
                 is_removed.then_some(Step::Decide)
             }
@@ -68,15 +68,15 @@ impl<M: Machines> Groups<M> {
     /// Queues the jobs for the removal steps that are due among these groups. That includes members which their groups
     /// have just removed. The one job that writes the record also compacts the journal.
     pub(super) fn queue_removal_steps(self: &Arc<Self>, ids: &BTreeSet<u64>) {
-        let (mut due, mut unsettled) = (Vec::new(), Vec::new());
+        let mut due = Vec::new();
+        let mut unsettled = Vec::new();
         let table = self.table.read();
         for entry in ids.iter().filter_map(|id| table.get(id)) {
             let step = entry.due_step();
             due.extend(step.map(|step| (entry.group.id, step)));
-            unsettled.extend(
-                (step.is_some() || matches!(entry.state, State::Removing(_)))
-                    .then_some(entry.group.id),
-            );
+            if step.is_some() || entry.is_removing() {
+                unsettled.push(entry.group.id);
+            }
         }
         drop(table);
         self.engine.scheduler.unsettled.lock().extend(unsettled);
@@ -114,20 +114,20 @@ impl<M: Machines> Groups<M> {
     fn record_steps(self: &Arc<Self>, ids: impl Iterator<Item = u64>) -> Result<(), Error> {
         let mut claims: Vec<_> = ids.filter_map(|id| self.try_claim(id)).collect();
         claims.retain(|claim| claim.due(Step::Decide).is_none() || claim.may_be_replaced());
-        let due = |step| claims.iter().filter_map(|claim| claim.due(step)).collect::<Vec<_>>();
-        let (decided, completed) = (due(Step::Decide), due(Step::Complete));
+        let decided: Vec<_> = claims.iter().filter_map(|claim| claim.due(Step::Decide)).collect();
+        let completed: Vec<_> =
+            claims.iter().filter_map(|claim| claim.due(Step::Complete)).collect();
 
-        let (record, visits) =
-            (&self.engine.guard.record, self.delayed_visits.fetch_add(1, Relaxed));
+        let record = &self.engine.guard.record;
+        let visits = self.delayed_visits.fetch_add(1, Relaxed);
         let steps = decided.len() + completed.len();
         if record.removals_under_way() > steps * LISTED_PER_STEP + (visits + 1) * LISTED_PER_VISIT {
             return Ok(());
         }
         self.delayed_visits.store(0, Relaxed);
 
-        record.add_durably(
-            decided.iter().filter_map(|group| self.proof_to_keep(group.id)).collect(),
-        )?;
+        let proofs = decided.iter().filter_map(|group| self.proof_to_keep(group.id)).collect();
+        record.add_durably(proofs)?;
         record.change_removals(&decided, &completed)?;
 
         for group in decided.iter() {
@@ -145,10 +145,15 @@ impl<M: Machines> Groups<M> {
 
     /// Persists the decision to destroy these claimed members, and asks their nodes to stop.
     pub(super) fn discard(&self, claims: &[&Claim<M>]) -> Result<(), Error> {
-        let (mut facts, mut members) = (Vec::new(), Vec::new());
+        let mut facts = Vec::new();
+        let mut members = Vec::new();
         for claim in claims {
-            let is_kept = |entry: &&Entry<_>| !matches!(entry.state, State::Removing(_));
-            let kept = self.table.read().get(&claim.id).filter(is_kept).map(|entry| entry.group);
+            let kept = self
+                .table
+                .read()
+                .get(&claim.id)
+                .filter(|entry| !entry.is_removing())
+                .map(|entry| entry.group);
             let Some(group @ GroupMember { id, member }) = kept else { continue };
             if !self.is_leaving(id) {
                 facts.push(Kind::Leaving(member).about(id, claim.cluster_id().unwrap_or(0)));
@@ -246,7 +251,8 @@ impl<M: Machines> Claim<M> {
         };
 
         if !has_caught_up && !self.groups.runs(self.id) {
-            let (host, id) = (self.groups.engine.guard.host, self.id);
+            let host = self.groups.engine.guard.host;
+            let id = self.id;
             log::warn!(
                 "host {host} does not replace its failed member of group {id}, which may have a split to apply: call \
                  `Host::restart`, or `Host::remove` to discard its data"

@@ -21,7 +21,8 @@ impl<M: Machines> Groups<M> {
                 .unwrap_or(false);
         if !accepts {
             self.deferrals.fetch_add(1, Relaxed);
-            let (id, bytes) = (group.id, descriptor.len());
+            let id = group.id;
+            let bytes = descriptor.len();
             log::info!(
                 "`accept` defers the new member of group {id}, whose descriptor has {bytes} bytes"
             );
@@ -57,8 +58,14 @@ impl<M: Machines> Groups<M> {
     pub(super) fn tell_of_split(&self, new: GroupMember, cluster: u64, peer: u64) {
         let proof = self.engine.guard.record.journal().proof_of_split(new.id, cluster);
         if proof.is_some() && peer != 0 {
-            let (subject, group, from) = (Subject::Committed, new.id, new.member);
-            let note = Note { subject, group, cluster, history: 0, from, to: peer };
+            let note = Note {
+                subject: Subject::Committed,
+                group: new.id,
+                cluster,
+                history: 0,
+                from: new.member,
+                to: peer,
+            };
             self.engine.links.send_note_with(note, proof);
         }
     }

@@ -18,7 +18,8 @@ impl<M: Machines> Groups<M> {
         self: &Arc<Self>,
         visit: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Pending<T, Error> {
-        let ((resolver, found), groups) = (pending(), Arc::clone(self));
+        let (resolver, found) = pending();
+        let groups = Arc::clone(self);
         self.engine.jobs.short.push(Box::new(move || resolver.resolve(Ok(visit(&groups)))));
         found
     }

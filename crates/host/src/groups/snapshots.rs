@@ -58,7 +58,8 @@ impl LazyFiles {
         }
 
         let opened = SnapshotFiles::open_with(&self.dir, Options::new().vfs(Arc::clone(&self.vfs)));
-        Ok(files.insert(opened.map_err(|error| SnapshotError::Other(error.into()))?).clone())
+        let opened = opened.map_err(|error| SnapshotError::Other(error.into()))?;
+        Ok(files.insert(opened).clone())
     }
 
     /// `None` if there is no directory.

@@ -14,7 +14,8 @@ pub(super) fn sound_followers<R: Send + 'static>(
     node: &NodeHandle<R>,
     replica: &Replica,
 ) -> Vec<u64> {
-    let (mut voters, stuck) = (replica.endpoint.following_voters(), node.followers_stuck());
+    let mut voters = replica.endpoint.following_voters();
+    let stuck = node.followers_stuck();
     voters.retain(|voter| !stuck.contains_key(voter));
     voters
 }
@@ -24,7 +25,8 @@ pub(super) fn missing_voters<R: Send + 'static>(
     node: &NodeHandle<R>,
     replica: &Replica,
 ) -> Vec<u32> {
-    let (cluster, own) = (node.cluster(), node.id());
+    let cluster = node.cluster();
+    let own = node.id();
     if cluster.voters().next().is_none() && node.vitals().leader == 0 {
         return vec![host_of(own)]; // an empty member knows no voters, and has no leader to send it a snapshot
     }
@@ -57,7 +59,8 @@ impl<M: Machines> Groups<M> {
     }
 
     pub(crate) fn host_status(&self, stuck_threads: usize) -> HostStatus {
-        let (engine, ids) = (&self.engine, self.ids());
+        let engine = &self.engine;
+        let ids = self.ids();
         let mut status = HostStatus {
             groups: ids.len(),
             leading: 0,
@@ -84,7 +87,9 @@ impl<M: Machines> Groups<M> {
                     status.asleep += usize::from(is_asleep);
                     status.leading += usize::from(vitals.role == Role::Leader);
                     status.leaderless += usize::from(vitals.leader == 0);
-                    status.short_of_copies.extend((!missing.is_empty()).then_some(id));
+                    if !missing.is_empty() {
+                        status.short_of_copies.push(id);
+                    }
                 }
                 Ok(GroupStatus { end: Some(NodeEnd::Removed), .. }) => status.removals += 1,
                 Ok(_) | Err(Error::Down { .. }) => {

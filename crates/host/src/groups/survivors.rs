@@ -58,7 +58,8 @@ impl ServedCall {
     pub(crate) fn expire(&mut self, now: Instant) -> bool {
         let is_idle = self.served.is_none_or(|served| now >= served + CACHE_TIME);
         if is_idle {
-            (self.held, self.statuses) = Default::default();
+            self.held.clear();
+            self.statuses.clear();
         }
         is_idle
     }
@@ -69,10 +70,9 @@ impl ServedCall {
         groups: &Arc<Groups<M>>,
         request: &Request,
     ) -> Option<Bytes> {
-        let interrupted = || Answer::to(request, Outcome::Interrupted);
         match &self.last {
             _ if request.call != self.call && request.number > 0 => {
-                return Some(interrupted().into_message());
+                return Some(Answer::to(request, Outcome::Interrupted).into_message());
             }
             _ if request.call != self.call => {
                 self.call = request.call;
@@ -85,10 +85,11 @@ impl ServedCall {
 
         let answer = self.answer(groups, request).unwrap_or_else(|error| {
             log::warn!("host {} cannot take part in a rescue: {error:?}", groups.engine.guard.host);
-            interrupted()
+            Answer::to(request, Outcome::Interrupted)
         });
         self.served = Some((groups.engine.scheduler.clock)());
-        Some(self.last.insert((request.number, answer.into_message())).1.clone())
+        let (_, message) = self.last.insert((request.number, answer.into_message()));
+        Some(message.clone())
     }
 
     fn answer<M: Machines>(
@@ -96,7 +97,8 @@ impl ServedCall {
         groups: &Arc<Groups<M>>,
         request: &Request,
     ) -> Result<Answer, Error> {
-        let (record, linked) = (&groups.engine.guard.record, groups.engine.links.linked());
+        let record = &groups.engine.guard.record;
+        let linked = groups.engine.links.linked();
         let mut answer = Answer { linked, ..Answer::to(request, Outcome::Done) };
         if request.lost.iter().any(|host| answer.linked.contains(host)) {
             return Ok(answer); // the caller gives up
@@ -114,32 +116,21 @@ impl ServedCall {
             self.hold_stopped(groups)?;
         }
 
-        let (mut next, mut bytes) = (request.report_from, 0);
+        let mut next = request.report_from;
+        let mut bytes = 0;
         while bytes < page_bytes(groups.engine.links.transport.max_frame())
             && let Some(from) = next
         {
             let group = groups.reported_from(from);
-            let report = group.map(|group| {
-                let Origin { split, creation, lineage, .. } =
-                    groups.origin_of(group.id).unwrap_or_default();
-                let (is_leaving, paused_at) =
-                    (groups.is_leaving(group.id), groups.paused_at(group.id).unwrap_or(0));
-                Report {
-                    split,
-                    is_leaving,
-                    paused_at,
-                    lineage,
-                    creation,
-                    ..self.report(groups, group)
-                }
-            });
+            let report = group.map(|group| self.full_report(groups, group));
             bytes += report.as_ref().map_or(0, Message::encoded_len);
             answer.reports.extend(report);
             next = group.and_then(|group| group.id.checked_add(1));
         }
 
         groups.check_running()?; // a host that stops has an empty table
-        (answer.more_from, answer.stage) = (next, groups.engine.guard.stage().into());
+        answer.more_from = next;
+        answer.stage = groups.engine.guard.stage().into();
         answer.lost = record.lost().into_iter().collect();
         Ok(answer)
     }
@@ -151,13 +142,10 @@ impl ServedCall {
         orders: &[Order],
         removed: &mut BTreeMap<u64, u64>,
     ) -> Result<(), Error> {
-        let (mut booted, mut retired) = (Vec::new(), Vec::new());
+        let mut booted = Vec::new();
+        let mut retired = Vec::new();
         for order in orders {
             let group = GroupMember { id: order.group, member: order.member };
-            let claim_held = || {
-                let is_meant = || groups.member_from(group.id) == Some(group);
-                groups.try_claim(group.id).filter(|_| is_meant() && groups.is_held(group.id))
-            };
             match order.action() {
                 Action::Probe => {
                     removed.extend(groups.last_removed(group.id).map(|member| (group.id, member)));
@@ -169,9 +157,9 @@ impl ServedCall {
                     self.stopping.extend(groups.ask_to_stop(group).map(|replica| (group, replica)));
                 }
                 Action::Add => groups.add_successor(group),
-                Action::Retire => retired.extend(claim_held()),
+                Action::Retire => retired.extend(groups.claim_held(group)),
                 action @ (Action::Release | Action::Force) => {
-                    let Some(claim) = claim_held() else { continue };
+                    let Some(claim) = groups.claim_held(group) else { continue };
                     self.held.remove(&group);
                     match claim.boot_held(group, action) {
                         Ok(member) => booted.push((claim, group, member)),
@@ -223,6 +211,15 @@ impl ServedCall {
         Ok(())
     }
 
+    /// The report on a member, together with what the host knows of its origin, its removal and its pause.
+    fn full_report<M: Machines>(&mut self, groups: &Arc<Groups<M>>, group: GroupMember) -> Report {
+        let Origin { split, creation, lineage, .. } =
+            groups.origin_of(group.id).unwrap_or_default();
+        let is_leaving = groups.is_leaving(group.id);
+        let paused_at = groups.paused_at(group.id).unwrap_or(0);
+        Report { split, is_leaving, paused_at, lineage, creation, ..self.report(groups, group) }
+    }
+
     fn report<M: Machines>(&mut self, groups: &Arc<Groups<M>>, group: GroupMember) -> Report {
         let busy = Report { group: group.id, member: group.member, ..Report::default() };
         if self.stopping.contains_key(&group) {
@@ -255,7 +252,8 @@ impl ServedCall {
         group: GroupMember,
         node: &NodeHandle<Output<M>>,
     ) -> Option<Report> {
-        let (vitals, asked) = (node.vitals(), self.statuses.remove(&group.id));
+        let vitals = node.vitals();
+        let asked = self.statuses.remove(&group.id);
         let cluster = node.cluster();
         let mut quorums = vec![cluster.voters().map(|voter| voter.id).collect()];
         if vitals.leader == 0 {
@@ -296,45 +294,53 @@ fn unreadable(GroupMember { id, member }: GroupMember, error: &dyn std::fmt::Deb
 impl<M: Machines> Groups<M> {
     /// Whether a member is neither leaving nor being destroyed.
     fn is_kept(&self, entry: &Entry<Output<M>>) -> bool {
-        !matches!(entry.state, State::Removing(_)) && !self.is_leaving(entry.group.id)
+        !entry.is_removing() && !self.is_leaving(entry.group.id)
+    }
+
+    /// Claims the group, if this member of it is here and is held.
+    fn claim_held(self: &Arc<Self>, group: GroupMember) -> Option<Claim<M>> {
+        let claim = self.try_claim(group.id)?;
+        let is_held = self.member_from(group.id) == Some(group) && self.is_held(group.id);
+        is_held.then_some(claim)
     }
 
     /// The first [kept](Self::is_kept) member whose group id is at least `id`.
     fn member_from(&self, id: u64) -> Option<GroupMember> {
         let table = self.table.read();
-        table
-            .range(id..)
-            .map(|(_, entry)| entry)
-            .find(|entry| self.is_kept(entry))
-            .map(|entry| entry.group)
+        let mut entries = table.range(id..).map(|(_, entry)| entry);
+        entries.find(|entry| self.is_kept(entry)).map(|entry| entry.group)
     }
 
     /// Like [`member_from`](Self::member_from), but also finds a leaving member that still votes, or is not known to
     /// have applied its log.
     fn reported_from(&self, id: u64) -> Option<GroupMember> {
-        let is_reported = |entry: &&Entry<Output<M>>| match &entry.state {
+        let table = self.table.read();
+        let mut entries = table.range(id..).map(|(_, entry)| entry);
+        entries.find(|entry| self.is_reported(entry)).map(|entry| entry.group)
+    }
+
+    fn is_reported(&self, entry: &Entry<Output<M>>) -> bool {
+        match &entry.state {
             State::Started { node, replica } => {
                 self.is_kept(entry) || node.end().is_none() || replica.unapplied() > 0
             }
             State::Down(_) => true,
             State::Removing(_) => false,
-        };
-        self.table
-            .read()
-            .range(id..)
-            .map(|(_, entry)| entry)
-            .find(is_reported)
-            .map(|entry| entry.group)
+        }
     }
 
     /// Asks a member to stop, and returns its replica. The `Weak` is empty if the member is down. `None` if the member
     /// is not here.
     fn ask_to_stop(&self, group: GroupMember) -> Option<Weak<Replica>> {
-        let is_meant = |entry: &&Entry<Output<M>>| entry.group == group && self.is_kept(entry);
-        let (node, replica) = match &self.table.read().get(&group.id).filter(is_meant)?.state {
+        let table = self.table.read();
+        let entry =
+            table.get(&group.id).filter(|entry| entry.group == group && self.is_kept(entry))?;
+        let (node, replica) = match &entry.state {
             State::Started { node, replica, .. } => (node.clone(), Arc::downgrade(replica)),
             State::Down(_) | State::Removing(_) => return Some(Weak::new()),
         };
+        drop(table);
+
         drop(node.request_shutdown(Duration::ZERO));
         Some(replica)
     }
@@ -378,7 +384,8 @@ impl<M: Machines> Groups<M> {
     /// survivors rejoin at once.
     fn add_successor(&self, lowest: GroupMember) {
         let Ok(node) = self.node(lowest.id) else { return };
-        let (cluster, host) = (node.cluster(), host_of(lowest.member));
+        let cluster = node.cluster();
+        let host = host_of(lowest.member);
         if member_on(&cluster, host).is_none() {
             let mut member = next_member(&cluster, host, None);
             member.id = member.id.max(lowest.member);
@@ -392,7 +399,7 @@ impl<M: Machines> Claim<M> {
     /// The member's log, unless its node or its jobs may still use it.
     pub(super) fn stopped_log(&self) -> Option<GroupStore> {
         let is_stopped = self.groups.replica(self.id).is_none_or(|replica| replica.is_finished());
-        is_stopped.then(|| self.groups.engine.log.open_group(self.id).ok())?
+        if is_stopped { self.groups.engine.log.open_group(self.id).ok() } else { None }
     }
 
     /// Boots a held member, which drops its mark.
@@ -401,13 +408,14 @@ impl<M: Machines> Claim<M> {
             // A state machine whose own data is ahead of its log would skip the entries of the rescue.
             self.guarded(|| {
                 let machine = self.groups.machines.open(group.into())?;
-                Ok(match machine.keeps_own_data() {
-                    true => Boot::StandaloneWithData {
+                if machine.keeps_own_data() {
+                    Ok(Boot::StandaloneWithData {
                         rescue: RESCUE,
                         applied: machine.applied_index(),
-                    },
-                    false => Boot::Standalone(RESCUE),
-                })
+                    })
+                } else {
+                    Ok(Boot::Standalone(RESCUE))
+                }
             })?
         } else {
             Boot::Restart

@@ -54,6 +54,19 @@ pub(super) struct Entry<R> {
     pub(super) state: State<R>,
 }
 
+impl<R> Entry<R> {
+    pub(super) const fn is_removing(&self) -> bool {
+        matches!(self.state, State::Removing(_))
+    }
+
+    fn started(&self) -> Option<(NodeHandle<R>, Arc<Replica>)> {
+        match &self.state {
+            State::Started { node, replica } => Some((node.clone(), Arc::clone(replica))),
+            State::Down(_) | State::Removing(_) => None,
+        }
+    }
+}
+
 /// The maximum number of calls that one tick polls.
 const MAX_CALLS_PER_TICK: usize = 1024;
 
@@ -108,17 +121,16 @@ impl<M: Machines> Drop for Claim<M> {
 
 impl<M: Machines> Groups<M> {
     pub(crate) fn new(engine: Engine, machines: M, settings: Settings) -> Arc<Self> {
-        let (table, claims, claim_ended, with_job, is_stopping) = Default::default();
         let upkeep = Mutex::new(Some(Upkeep::new((engine.scheduler.clock)())));
         Arc::new(Self {
             engine,
             machines,
             settings,
-            table,
-            claims,
-            claim_ended,
-            with_job,
-            is_stopping,
+            table: RwLock::default(),
+            claims: Mutex::default(),
+            claim_ended: Condvar::new(),
+            with_job: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
             deferrals: AtomicU64::new(0),
             has_reopened: AtomicBool::new(false),
             upkeep,
@@ -172,10 +184,12 @@ impl<M: Machines> Groups<M> {
 
     /// Polls the calls in progress. The lock is released meanwhile, because a caller's waker may call the host.
     pub(super) fn poll_calls(self: &Arc<Self>, now: Instant) {
-        let take = |calls: &mut VecDeque<Call<M>>| {
-            calls.drain(..calls.len().min(MAX_CALLS_PER_TICK)).collect::<VecDeque<_>>()
-        };
-        let Some(mut due) = self.calls.lock().as_mut().map(take) else { return };
+        let due: Option<VecDeque<_>> = self.calls.lock().as_mut().map(|calls| {
+            let count = calls.len().min(MAX_CALLS_PER_TICK);
+            calls.drain(..count).collect()
+        });
+        let Some(mut due) = due else { return };
+
         let _delay = (!due.is_empty()).then(|| self.engine.links.delay_flush());
         due.retain_mut(|call| call(self, now));
         if let Some(calls) = &mut *self.calls.lock() {
@@ -191,10 +205,14 @@ impl<M: Machines> Groups<M> {
     /// Claims a group. Waits while another caller holds the claim, which lasts until that call returns.
     pub(super) fn claim(self: &Arc<Self>, id: u64) -> Result<Claim<M>, Error> {
         let mut claims = self.claims.lock();
-        while self.check_running().map(|()| !claims.insert(id))? {
+        loop {
+            self.check_running()?;
+            let is_free = claims.insert(id);
+            if is_free {
+                return Ok(Claim { groups: Arc::clone(self), id });
+            }
             self.claim_ended.wait(&mut claims);
         }
-        Ok(Claim { groups: Arc::clone(self), id })
     }
 
     pub(super) fn try_claim(self: &Arc<Self>, id: u64) -> Option<Claim<M>> {
@@ -262,15 +280,16 @@ impl<M: Machines> Groups<M> {
 
     pub(crate) fn ids(&self) -> Vec<u64> {
         let table = self.table.read();
-        let kept = table.values().filter(|entry| !matches!(entry.state, State::Removing(_)));
+        let kept = table.values().filter(|entry| !entry.is_removing());
         kept.map(|entry| entry.group.id).filter(|id| !self.is_leaving(*id)).collect()
     }
 
     pub(crate) fn removals(&self) -> usize {
-        let is_removed = |entry: &&Entry<_>| {
-            matches!(entry.state, State::Removing(_)) || self.is_leaving(entry.group.id)
-        };
-        self.table.read().values().filter(is_removed).count()
+        let table = self.table.read();
+        table
+            .values()
+            .filter(|entry| entry.is_removing() || self.is_leaving(entry.group.id))
+            .count()
     }
 
     pub(crate) fn status(&self, group: u64) -> Result<GroupStatus, Error> {
@@ -278,8 +297,11 @@ impl<M: Machines> Groups<M> {
         let entry = table
             .get(&group)
             .ok_or_else(|| self.check_running().err().unwrap_or(Error::NotFound { group }))?;
+        if self.is_leaving(group) {
+            return Err(Error::Removed { group });
+        }
+
         match &entry.state {
-            _ if self.is_leaving(group) => Err(Error::Removed { group }),
             State::Started { node, replica, .. } => Ok(GroupStatus {
                 group: entry.group.into(),
                 is_asleep: replica.is_asleep(),
@@ -307,24 +329,18 @@ impl<M: Machines> Groups<M> {
         &self,
         group: u64,
     ) -> Option<(NodeHandle<Output<M>>, Arc<Replica>)> {
-        match &self.table.read().get(&group)?.state {
-            State::Started { node, replica } => Some((node.clone(), Arc::clone(replica))),
-            State::Down(_) | State::Removing(_) => None,
-        }
+        self.table.read().get(&group)?.started()
     }
 
     /// The groups that were started.
     pub(super) fn started(&self) -> Vec<(NodeHandle<Output<M>>, Arc<Replica>)> {
-        let started = |entry: &Entry<Output<M>>| match &entry.state {
-            State::Started { node, replica, .. } => Some((node.clone(), Arc::clone(replica))),
-            State::Down(_) | State::Removing(_) => None,
-        };
-        self.table.read().values().filter_map(started).collect()
+        self.table.read().values().filter_map(Entry::started).collect()
     }
 
     /// Refuses further changes, and asks all nodes to stop. With `wait`, blocks until they stop or time out.
     pub(crate) fn stop_nodes(&self, wait: bool) {
-        if self.is_stopping.swap(true, SeqCst) && !wait {
+        let was_stopping = self.is_stopping.swap(true, SeqCst);
+        if was_stopping && !wait {
             return;
         }
         drop(self.claims.lock()); // a caller of `claim` has now seen the flag, or waits on the condvar
@@ -335,8 +351,9 @@ impl<M: Machines> Groups<M> {
         drop((upkeep, calls)); // answers the callers that wait
         self.rescues.abandon();
 
-        let stop = |(node, _): (NodeHandle<_>, _)| node.request_shutdown(Duration::ZERO);
-        let stopping: Vec<_> = self.started().into_iter().map(stop).collect();
+        let started = self.started().into_iter();
+        let stopping: Vec<_> =
+            started.map(|(node, _)| node.request_shutdown(Duration::ZERO)).collect();
         if wait {
             for shutdown in stopping {
                 _ = shutdown.wait();

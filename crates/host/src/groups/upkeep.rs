@@ -34,16 +34,15 @@ pub(super) struct Upkeep<R> {
 
 impl<R> Upkeep<R> {
     pub(super) fn new(now: Instant) -> Self {
-        let (moves, hand_overs, drains, balances, removals, log_space) = Default::default();
         Self {
             next_visit: now,
             next_moves: now,
-            moves,
-            hand_overs,
-            drains,
-            balances,
-            removals,
-            log_space,
+            moves: Vec::new(),
+            hand_overs: Vec::new(),
+            drains: Vec::new(),
+            balances: Vec::new(),
+            removals: BTreeMap::new(),
+            log_space: LogSpace::default(),
         }
     }
 }
@@ -57,7 +56,8 @@ impl<M: Machines> Groups<M> {
 
     /// Wakes the nodes whose deadline has come, and begins the host's own work that is due.
     pub(crate) fn tick(self: &Arc<Self>) {
-        let (engine, timing) = (&self.engine, self.engine.links.timing);
+        let engine = &self.engine;
+        let timing = self.engine.links.timing;
         let _scope = engine.log_scope(0).enter();
         let now = (engine.scheduler.clock)();
         let wakes = engine.scheduler.spare_wakes();
@@ -89,11 +89,9 @@ impl<M: Machines> Groups<M> {
         self.queue_rescue_jobs();
 
         // Release the lock during the work, because a caller's waker may call the host.
-        let Some(mut due) =
-            self.upkeep.lock().as_mut().map(|upkeep| std::mem::replace(upkeep, Upkeep::new(now)))
-        else {
-            return;
-        };
+        let due =
+            self.upkeep.lock().as_mut().map(|upkeep| std::mem::replace(upkeep, Upkeep::new(now)));
+        let Some(mut due) = due else { return };
         self.advance_upkeep(&mut due, now);
         if let Some(upkeep) = &mut *self.upkeep.lock() {
             due.moves.append(&mut upkeep.moves);
@@ -123,24 +121,30 @@ impl<M: Machines> Groups<M> {
 
         if now >= upkeep.next_visit {
             upkeep.next_visit = now + VISIT_INTERVAL;
-            let unsettled = std::mem::take(&mut *self.engine.scheduler.unsettled.lock());
-            self.queue_removal_steps(&unsettled);
-            self.restart_without_space(&mut upkeep.log_space, &unsettled);
-            for child in unsettled.into_iter().filter(|id| !self.table.read().contains_key(id)) {
-                let groups = Arc::clone(self);
-                // The job waits for the claim, because an invitation may hold it without settling the fork.
-                self.engine.jobs.long.push(Box::new(move || {
-                    if let Ok(claim) = groups.claim(child) {
-                        claim.settle_fork();
-                    }
-                }));
-            }
-            self.end_passed_pauses();
-            self.advance_leavers();
-            self.resend_deletions();
-            self.end_reservations();
-            self.limit_log(&mut upkeep.log_space);
+            self.visit(&mut upkeep.log_space);
         }
+    }
+
+    fn visit(self: &Arc<Self>, log_space: &mut LogSpace) {
+        let unsettled = std::mem::take(&mut *self.engine.scheduler.unsettled.lock());
+        self.queue_removal_steps(&unsettled);
+        self.restart_without_space(log_space, &unsettled);
+
+        for child in unsettled.into_iter().filter(|id| !self.table.read().contains_key(id)) {
+            let groups = Arc::clone(self);
+            // The job waits for the claim, because an invitation may hold it without settling the fork.
+            self.engine.jobs.long.push(Box::new(move || {
+                if let Ok(claim) = groups.claim(child) {
+                    claim.settle_fork();
+                }
+            }));
+        }
+
+        self.end_passed_pauses();
+        self.advance_leavers();
+        self.resend_deletions();
+        self.end_reservations();
+        self.limit_log(log_space);
     }
 
     fn take_invitations(self: &Arc<Self>) {

@@ -37,7 +37,8 @@ impl<M: Machines> Host<M> {
         let ids = [("cluster_id", groups.token_id()), ("member_id", self.id().into())];
         let labels = HashMap::from(ids.map(|(label, id)| (label.to_owned(), format!("{id:x}"))));
 
-        let (weak, stuck_threads) = (Arc::downgrade(groups), self.stuck_threads());
+        let weak = Arc::downgrade(groups);
+        let stuck_threads = self.stuck_threads();
         let blank = page(&read(groups, &labels, 0), &labels);
         Metrics {
             descriptions: blank.iter().flat_map(|metric| metric.desc()).cloned().collect(),
@@ -53,7 +54,8 @@ impl<M: Machines> Host<M> {
 }
 
 fn read<M: Machines>(groups: &Groups<M>, labels: &Labels, stuck_threads: usize) -> Reading {
-    let (engine, meters) = (&groups.engine, &groups.engine.meters);
+    let engine = &groups.engine;
+    let meters = &groups.engine.meters;
 
     // Read the sums of the stopped nodes first, so that a node that stops meanwhile is not counted twice.
     let mut nodes = Nodes { counts: *meters.retired.lock(), ..Nodes::default() };
@@ -69,7 +71,9 @@ fn read<M: Machines>(groups: &Groups<M>, labels: &Labels, stuck_threads: usize) 
         }
         if let Some(difference) = node.comparison().difference {
             nodes.differing.extend(difference.members.iter().copied().map(host_of));
-            nodes.differing.extend(difference.members.is_empty().then_some(0));
+            if difference.members.is_empty() {
+                nodes.differing.insert(0);
+            }
         }
     }
 

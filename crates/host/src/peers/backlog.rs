@@ -50,7 +50,8 @@ impl Backlog {
             } else if !self.had_turns {
                 self.limit = None;
             }
-            (self.period, self.had_turns) = (Some((now, totals)), false);
+            self.period = Some((now, totals));
+            self.had_turns = false;
         }
 
         if self.limit.is_some() {

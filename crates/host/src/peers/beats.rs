@@ -111,8 +111,14 @@ struct Outgoing {
 
 impl Beats {
     pub(super) fn new(id: u64) -> Self {
-        let (peer_id, is_up, ups, received, outgoing) = Default::default();
-        Self { id, peer_id, is_up, ups, received, outgoing }
+        Self {
+            id,
+            peer_id: AtomicU64::new(0),
+            is_up: AtomicBool::new(false),
+            ups: AtomicU64::new(0),
+            received: Mutex::default(),
+            outgoing: Mutex::default(),
+        }
     }
 
     pub(super) fn is_up(&self) -> bool {
@@ -154,7 +160,9 @@ impl Beats {
         if health.is_stalled(timing, out.peer_round) {
             out.stalled_ticks.get_or_insert(0);
         } else if out.stalled_ticks.take().is_some() {
-            (out.is_awaited, out.has_given_up) = (true, false); // the next stall may begin before the next tick
+            // The next stall may begin before the next tick.
+            out.is_awaited = true;
+            out.has_given_up = false;
         }
 
         let due = out.next_tick.unwrap_or(now);
@@ -164,16 +172,20 @@ impl Beats {
         let interval = if self.is_up() { timing.tick } else { timing.retry() };
         out.next_tick = Some((due + interval).max(now + interval / 2));
 
-        (out.is_awaited, out.silent_ticks) = (true, out.silent_ticks.saturating_add(1));
+        out.is_awaited = true;
+        out.silent_ticks = out.silent_ticks.saturating_add(1);
         out.stalled_ticks = out.stalled_ticks.map(|ticks| ticks.saturating_add(1));
         out.has_given_up = out.stalled_ticks >= Some(timing.election_ticks);
-        (out.has_given_up || out.silent_ticks >= timing.election_ticks)
-            && self.is_up.swap(false, Relaxed)
+        if !out.has_given_up && out.silent_ticks < timing.election_ticks {
+            return false;
+        }
+        self.is_up.swap(false, Relaxed)
     }
 
     /// The beat to send now, if one is due.
     pub(super) fn poll(&self, max_bytes: usize) -> Option<Beat> {
-        if !std::mem::take(&mut self.outgoing.lock().is_awaited) {
+        let is_awaited = std::mem::take(&mut self.outgoing.lock().is_awaited);
+        if !is_awaited {
             return None;
         }
 
@@ -232,7 +244,8 @@ impl Beats {
             received.notices.max(beat.first_notice.saturating_add(beat.notices.len() as u64));
         drop(received);
 
-        let (mut out, was_up) = (self.outgoing.lock(), self.is_up());
+        let mut out = self.outgoing.lock();
+        let was_up = self.is_up();
         out.is_awaited |= !was_up || is_other || !news.is_empty();
         if is_newest {
             out.peer_round = Duration::from_millis(beat.round_millis.into());
@@ -247,7 +260,8 @@ impl Beats {
             return is_other;
         }
 
-        (out.acknowledged, out.silent_ticks) = (number, 0);
+        out.acknowledged = number;
+        out.silent_ticks = 0;
         let delivered = notices.saturating_sub(out.first_notice).min(out.sent.len() as u64);
         out.sent.drain(..delivered as usize);
         out.first_notice += delivered;

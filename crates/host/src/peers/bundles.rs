@@ -127,7 +127,8 @@ impl Bundles {
 
     /// Forgets the bundles that have left the transport's queue. Returns their bytes of [`Traffic::Replication`].
     pub(super) fn forget_sent(&mut self, usage: QueueUsage) -> usize {
-        let (sent, mut bytes) = (self.queued.len().saturating_sub(usage.envelopes), 0);
+        let sent = self.queued.len().saturating_sub(usage.envelopes);
+        let mut bytes = 0;
         for size in self.queued.drain(..sent) {
             self.other_bytes -= size.other;
             self.totals.drained += (size.replication + size.other) as u64;

@@ -51,7 +51,8 @@ impl Catalog {
         if self.asked.is_none_or(|asked| asked.elapsed() > MAX_AGE) {
             let answer =
                 transport.query(host.into(), &self.urls, QUERY, Bytes::new(), QUERY_TIMEOUT);
-            (self.answer, self.asked) = (answer.unwrap_or_default(), Some(Instant::now()));
+            self.answer = answer.unwrap_or_default();
+            self.asked = Some(Instant::now());
         }
 
         let (groups, _) = self.answer.as_chunks::<8>().0.as_chunks::<2>();

@@ -177,18 +177,15 @@ impl Endpoint {
     }
 
     pub(super) fn row(&self, to: u64, session: u64, body: Body) -> Row {
-        let (from, to) = (generation_of(self.member()), generation_of(to));
+        let from = generation_of(self.member());
+        let to = generation_of(to);
         Row { group: self.group, from, to, session, payloads: 0, body: Some(body) }
     }
 
     /// Sends a control row, which carries no message of the node.
     pub(super) fn send_row(&self, to: u64, session: u64, body: Body) {
-        self.links.push(
-            host_of(to),
-            (Lane::Message, Shed::Normal),
-            &self.row(to, session, body),
-            Vec::new(),
-        );
+        let row = self.row(to, session, body);
+        self.links.push(host_of(to), (Lane::Message, Shed::Normal), &row, Vec::new());
         self.links.flush_unless_delayed();
     }
 
@@ -222,14 +219,18 @@ impl Endpoint {
     /// The session id for a row to `member`. If there is no session, the row counts as lost.
     pub(super) fn session_to(&self, member: u64) -> Option<u64> {
         let admitted = self.admitted(member);
-        let note_loss = |session: &mut Session| {
+        if admitted.is_some() {
+            return admitted;
+        }
+
+        let needed_hello = self.with_session(member, |session| {
             session.has_dropped = true;
-            !std::mem::replace(&mut session.needs_hello, true)
-        };
-        if admitted.is_none() && self.with_session(member, note_loss) == Some(true) {
+            std::mem::replace(&mut session.needs_hello, true)
+        });
+        if needed_hello == Some(false) {
             self.wake(); // the writer thread also sends rows, and no pass follows its sends
         }
-        admitted
+        None
     }
 
     /// Whether a row from `member` belongs to the present session. If not, the next pass begins a handshake.
@@ -251,19 +252,25 @@ impl Endpoint {
     /// Sends the hellos that are due, and reports lost messages. Call it after a pass if there is a
     /// [change](Self::take_change). Returns when the next call is due even without a change.
     pub(crate) fn maintain(&self, now: Instant) -> Option<Instant> {
-        let (mut greeted, mut lost, mut overdue) = (Vec::new(), Vec::new(), Vec::new());
+        let mut greeted = Vec::new();
+        let mut lost = Vec::new();
+        let mut overdue = Vec::new();
         let mut due = None;
         for (&member, session) in self.sessions.lock().iter_mut() {
             let link = self.links.get(host_of(member));
-            let next_hello =
-                |session: &mut Session| session.next_hello(link.as_ref()?, now, self.links.timing);
-            let mut hello = next_hello(session);
-            if let Some(link) = link.as_ref().filter(|_| hello.is_some_and(|at| at <= now)) {
-                session.hello_sent(link, now);
-                greeted.push(member);
-                hello = next_hello(session);
+            let mut hello = None;
+            if let Some(link) = &link {
+                hello = session.next_hello(link, now, self.links.timing);
+                if hello.is_some_and(|at| at <= now) {
+                    session.hello_sent(link, now);
+                    greeted.push(member);
+                    hello = session.next_hello(link, now, self.links.timing);
+                }
             }
-            lost.extend(session.take_loss(link.as_deref()).then_some(member));
+
+            if session.take_loss(link.as_deref()) {
+                lost.push(member);
+            }
             overdue.extend(session.snapshot.take_if(|sent| sent.expire(link.as_deref(), now)));
 
             let outcome = session.snapshot.as_ref().map(|sent| sent.deadline);
@@ -298,15 +305,18 @@ impl Endpoint {
             .as_ref()
             .and_then(|origin| origin.creation.as_ref())
             .map(|creation| creation.group);
-        if generation_of(member) > 0 || created == Some(self.group) {
-            let is_renamed = origin.as_ref().is_some_and(|origin| origin.is_renamed);
-            let members =
-                if is_renamed { &mut greeting.renamed_members } else { &mut greeting.members };
-            *members = handler.members().unwrap_or_default();
-            greeting.descriptor = self.descriptor.at(u64::MAX).unwrap_or_default();
-            greeting.origin = origin;
-            (greeting.proof, greeting.needs_vote) = (self.proof(), self.needs_votes.load(Relaxed));
+        if generation_of(member) == 0 && created != Some(self.group) {
+            return;
         }
+
+        let is_renamed = origin.as_ref().is_some_and(|origin| origin.is_renamed);
+        let members =
+            if is_renamed { &mut greeting.renamed_members } else { &mut greeting.members };
+        *members = handler.members().unwrap_or_default();
+        greeting.descriptor = self.descriptor.at(u64::MAX).unwrap_or_default();
+        greeting.origin = origin;
+        greeting.proof = self.proof();
+        greeting.needs_vote = self.needs_votes.load(Relaxed);
     }
 
     fn proof(&self) -> Option<Box<Proof>> {
@@ -376,7 +386,8 @@ impl Endpoint {
 
     fn greeting(&self, handler: &dyn Handler, to: u64) -> Box<Greeting> {
         let Identity { cluster, incarnation, .. } = self.identity;
-        let (hello, max_frame) = (handler.hello(to), self.max_frame() as u64);
+        let hello = handler.hello(to);
+        let max_frame = self.max_frame() as u64;
         let run = self.run;
         Box::new(Greeting { run, cluster, incarnation, hello, max_frame, ..Greeting::default() })
     }
@@ -385,7 +396,8 @@ impl Endpoint {
     fn admit(&self, handler: &dyn Handler, from: u64, greeting: Greeting) -> Option<u64> {
         let link = self.links.get(host_of(from))?;
         let mut peer = PeerInfo::new(from, greeting.cluster);
-        (peer.incarnation, peer.hello) = (greeting.incarnation, greeting.hello);
+        peer.incarnation = greeting.incarnation;
+        peer.hello = greeting.hello;
         peer.max_frame = usize::try_from(greeting.max_frame).unwrap_or(usize::MAX);
 
         let checked = self.identity.check_dialler(peer.cluster, from, self.member()).map_err(
@@ -402,8 +414,29 @@ impl Endpoint {
             return None;
         }
 
-        let (id, now) = (self.run ^ greeting.run, (self.clock)());
+        let id = self.run ^ greeting.run;
+        let now = (self.clock)();
         self.with_session(from, |session| session.admit(id, &link, now)).map(|()| id)
+    }
+
+    /// Ends the session with the member `from`, which has refused this one, and tells the node.
+    fn take_refusal(&self, handler: &dyn Handler, from: u64, refused: Refused) {
+        let refusal = self.read_refusal(refused);
+        let is_removed = refusal == Refusal::Removed;
+
+        let is_first =
+            self.sessions.lock().get_mut(&from).is_some_and(|session| session.note_refusal());
+        if is_first {
+            let group = self.group;
+            let host = host_of(from);
+            let level = if is_removed { log::Level::Info } else { log::Level::Warn };
+            log::log!(level, "host {host} refuses this host's member of group {group}: {refusal}");
+        }
+
+        if is_removed {
+            self.removed_by.store(from, Relaxed);
+        }
+        handler.refused(from, &refusal);
     }
 
     /// Handles a row from the member `from`.
@@ -414,7 +447,9 @@ impl Endpoint {
         row: Row,
         payloads: Vec<Bytes>,
     ) -> Result<(), FrameFault> {
-        let (Some(handler), Some(body)) = (self.handler(), row.body) else { return Ok(()) };
+        let Some(handler) = self.handler() else { return Ok(()) };
+        let Some(body) = row.body else { return Ok(()) };
+
         match body {
             Body::Hello(greeting) => {
                 if let Some(session) = self.admit(&*handler, from, *greeting) {
@@ -428,24 +463,7 @@ impl Endpoint {
                 if !self.catch_up(refused.proof.as_deref()) {
                     return Ok(()); // the next hello or removal query is refused again
                 }
-                let refusal = self.read_refusal(refused);
-                if self.sessions.lock().get_mut(&from).is_some_and(|session| session.note_refusal())
-                {
-                    let (group, host) = (self.group, host_of(from));
-                    let level = if refusal == Refusal::Removed {
-                        log::Level::Info
-                    } else {
-                        log::Level::Warn
-                    };
-                    log::log!(
-                        level,
-                        "host {host} refuses this host's member of group {group}: {refusal}"
-                    );
-                }
-                if refusal == Refusal::Removed {
-                    self.removed_by.store(from, Relaxed);
-                }
-                handler.refused(from, &refusal);
+                self.take_refusal(&*handler, from, refused);
             }
             Body::Welcome(_) | Body::Refused(_) => {} // for an earlier run
             Body::Beat(_)

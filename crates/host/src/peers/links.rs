@@ -63,6 +63,24 @@ pub(super) struct Link {
     snapshots: Mutex<Option<[VecDeque<OutgoingSnapshot>; 2]>>,
 }
 
+impl Link {
+    fn new(host: u32, id: u64) -> Arc<Self> {
+        Arc::new(Self {
+            beats: Beats::new(id),
+            snapshot_slots: Permits::default(),
+            start: AtomicU64::new(0),
+            questions: Arc::default(),
+            forward_backoff: Arc::default(),
+            losses: AtomicU64::new(0),
+            budget: Arc::default(),
+            backlog: Mutex::default(),
+            catalog: Mutex::default(),
+            lanes: Lane::ALL.map(|lane| Mutex::new(Bundles::new(host, lane))),
+            snapshots: Mutex::default(),
+        })
+    }
+}
+
 pub(super) type OutgoingSnapshot = (SnapshotEnvelope, Box<dyn Read + Send>, SnapshotDone);
 
 /// A guard that delays flushes, so that rows share bundles. Dropping any such guard flushes all rows.
@@ -82,20 +100,17 @@ impl Links {
         timing: Timing,
         start: u64,
     ) -> Self {
-        let (hosts, changed, flush_delays, rows_sent, bundles_sent) = Default::default();
-        let next_id = AtomicU64::new(start << 32);
-        let version = AtomicU64::new(1);
         Self {
             transport,
             jobs,
             timing,
-            hosts,
-            next_id,
-            changed,
-            version,
-            flush_delays,
-            rows_sent,
-            bundles_sent,
+            hosts: RwLock::default(),
+            next_id: AtomicU64::new(start << 32),
+            changed: Mutex::default(),
+            version: AtomicU64::new(1),
+            flush_delays: AtomicUsize::new(0),
+            rows_sent: AtomicU64::new(0),
+            bundles_sent: AtomicU64::new(0),
         }
     }
 
@@ -118,25 +133,15 @@ impl Links {
     pub(crate) fn add(&self, host: u32, url: &str) -> Result<(), PeerError> {
         let urls = [url.to_owned()];
         let is_new = !self.contains(host);
-        let link = || {
-            let (snapshot_slots, start, losses, budget, catalog, snapshots) = Default::default();
-            let lanes = Lane::ALL.map(|lane| Mutex::new(Bundles::new(host, lane)));
-            let beats = Beats::new(self.next_id.fetch_add(1, Relaxed));
-            Arc::new(Link {
-                beats,
-                snapshot_slots,
-                start,
-                questions: Arc::default(),
-                forward_backoff: Arc::default(),
-                losses,
-                budget,
-                backlog: Mutex::default(),
-                catalog,
-                lanes,
-                snapshots,
-            })
-        };
-        let link = Arc::clone(self.hosts.write().entry(host).or_insert_with(link)); // before its first handshake
+
+        // The link has to exist before its first handshake.
+        let mut hosts = self.hosts.write();
+        let link = Arc::clone(
+            hosts
+                .entry(host)
+                .or_insert_with(|| Link::new(host, self.next_id.fetch_add(1, Relaxed))),
+        );
+        drop(hosts);
         *link.catalog.lock() = Catalog::at(&urls);
         self.touch();
 
@@ -344,20 +349,23 @@ impl Links {
     ) {
         link.questions.note_snapshot();
         let links = Arc::clone(self);
-        let done = move |outcome| {
+        let done = Box::new(move |outcome| {
             done(outcome);
             // Send the next snapshot in a job. A transport may call `done` before it returns, so a thousand failing
             // snapshots would otherwise recurse.
-            Arc::clone(&links.jobs).short.push(Box::new(move || {
-                let mut queue = link.snapshots.lock();
-                let Some(next) = queue.iter_mut().flatten().find_map(VecDeque::pop_front) else {
-                    return *queue = None;
-                };
-                drop(queue);
-                links.send_snapshot(link, next);
-            }));
+            Arc::clone(&links.jobs).short.push(Box::new(move || links.send_next_snapshot(link)));
+        });
+        self.transport.send_snapshot(envelope, content, done);
+    }
+
+    fn send_next_snapshot(self: &Arc<Self>, link: Arc<Link>) {
+        let mut queue = link.snapshots.lock();
+        let Some(next) = queue.iter_mut().flatten().find_map(VecDeque::pop_front) else {
+            *queue = None;
+            return;
         };
-        self.transport.send_snapshot(envelope, content, Box::new(done));
+        drop(queue);
+        self.send_snapshot(link, next);
     }
 
     /// Flushes the rows, stops the transport, and drops the links with their queued snapshots.

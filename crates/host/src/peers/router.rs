@@ -19,7 +19,7 @@ use super::catalog;
 use super::endpoint::Endpoint;
 use super::links::Links;
 use super::notes::{Attachments, Note, NoteBody};
-use super::row::{Beat, Body, Notice, Row, unbundle};
+use super::row::{Beat, Body, Row, unbundle};
 use super::warm_up::WarmUp;
 
 /// The limits on the number and the size of queued invitations. An invitation beyond either limit is dropped, and its
@@ -128,10 +128,12 @@ impl Router {
             has_round
         });
 
-        let (mut affected, share) = (Vec::new(), most.div_ceil(unwoken.len().max(1)));
+        let mut affected = Vec::new();
+        let share = most.div_ceil(unwoken.len().max(1));
         let mut has_ended = false;
         unwoken.retain(|host, next| {
-            let (endpoints, enough) = (self.endpoints.read(), affected.len() + share);
+            let endpoints = self.endpoints.read();
+            let enough = affected.len() + share;
             for (visits, (group, endpoint)) in endpoints.range(*next..).enumerate() {
                 if visits == MAX_VISITS || affected.len() == enough {
                     *next = *group;
@@ -139,7 +141,9 @@ impl Router {
                 }
                 let is_affected = !endpoint.wakefulness.is_dormant()
                     && endpoint.sessions.lock().keys().any(|member| host_of(*member) == *host);
-                affected.extend(is_affected.then(|| Arc::clone(endpoint)));
+                if is_affected {
+                    affected.push(Arc::clone(endpoint));
+                }
             }
             has_ended = true;
             false
@@ -158,12 +162,13 @@ impl Router {
 
     fn receive_beat(&self, from: u32, beat: &Beat) {
         let Some(links) = self.links.upgrade() else { return };
-        let deliver = |notice: &Notice| {
+        let Some(link) = links.get(from) else { return };
+        let has_changed = link.beats.receive(beat, |notice| {
             if let Some(endpoint) = self.endpoint(notice.group, notice.to) {
                 endpoint.hear(member_id(from, notice.from), notice, beat.link);
             }
-        };
-        if links.get(from).is_some_and(|link| link.beats.receive(beat, deliver)) {
+        });
+        if has_changed {
             links.change(from);
         }
     }
@@ -208,10 +213,12 @@ impl Router {
     }
 
     fn keep_note(&self, from: u32, row: &Row, body: NoteBody) {
-        let (subject, group) = (body.subject(), row.group);
+        let subject = body.subject();
+        let group = row.group;
         let NoteBody { cluster, history, proof, hosts, .. } = body;
         let attachments = Attachments { proof, hosts };
-        let (from, to) = (member_id(from, row.from), member_id(self.host, row.to));
+        let from = member_id(from, row.from);
+        let to = member_id(self.host, row.to);
         let mut notes = self.notes.lock();
         if notes.len() < MAX_NOTES && group != 0 && attachments.is_bounded() {
             notes.push((Note { subject, group, cluster, history, from, to }, attachments));
@@ -237,12 +244,15 @@ impl Router {
             && greeting.encoded_len() <= MAX_INVITATION_BYTES
             && invitations.len() < MAX_INVITATIONS
         {
-            let [members, descriptor] =
-                [members, &greeting.descriptor].map(|bytes| Bytes::copy_from_slice(bytes));
-            let (from, member) = (member_id(from, row.from), member_id(self.host, row.to));
-            let (proof, needs_vote) = (greeting.proof.clone(), greeting.needs_vote);
-            let invitation =
-                Invitation { from, member, members, descriptor, origin, proof, needs_vote };
+            let invitation = Invitation {
+                from: member_id(from, row.from),
+                member: member_id(self.host, row.to),
+                members: Bytes::copy_from_slice(members),
+                descriptor: Bytes::copy_from_slice(&greeting.descriptor),
+                origin,
+                proof: greeting.proof.clone(),
+                needs_vote: greeting.needs_vote,
+            };
             invitations.insert(row.group, invitation);
         }
     }
@@ -295,11 +305,15 @@ impl Handler for Router {
         lane: Lane,
         mut bundles: Vec<(Bytes, Vec<Bytes>)>,
     ) -> Vec<FrameFault> {
-        let (mut faults, links) = (Vec::new(), self.links.upgrade());
+        let mut faults = Vec::new();
+        let links = self.links.upgrade();
         let _delay = links.as_ref().map(|links| links.delay_flush()); // answers share bundles too
         (self.batch)(&mut || {
-            let receive = |(head, payloads)| self.receive(from, lane, head, payloads).err();
-            faults.extend(bundles.drain(..).filter_map(receive));
+            for (head, payloads) in bundles.drain(..) {
+                if let Err(fault) = self.receive(from, lane, head, payloads) {
+                    faults.push(fault);
+                }
+            }
         });
         faults
     }
@@ -323,11 +337,13 @@ impl Handler for Router {
             return Err(Refusal::Protocol { reason: "expected a snapshot".into() });
         };
 
-        let take_slot = |taken| (taken < MAX_RECEIVING).then_some(taken + 1);
-        self.receiving.fetch_update(Relaxed, Relaxed, take_slot).map_err(|_| Refusal::Busy)?;
-        let store =
-            || endpoint.store(member_id(host(from), row.from), row.session, snapshot, len, content);
-        let stored = catch_unwind(AssertUnwindSafe(store));
+        self.receiving
+            .fetch_update(Relaxed, Relaxed, |taken| (taken < MAX_RECEIVING).then_some(taken + 1))
+            .map_err(|_| Refusal::Busy)?;
+        let sender = member_id(host(from), row.from);
+        let stored = catch_unwind(AssertUnwindSafe(|| {
+            endpoint.store(sender, row.session, snapshot, len, content)
+        }));
         self.receiving.fetch_sub(1, Relaxed);
         stored.unwrap_or_else(|_| Err(Refusal::rejected("the receiver has panicked")))
     }
@@ -355,9 +371,11 @@ impl Handler for Router {
     }
 
     fn query(&self, kind: &str, _: Bytes) -> Option<Bytes> {
-        let endpoints = (kind == catalog::QUERY).then(|| self.endpoints.read())?;
-        Some(catalog::encode(
-            endpoints.iter().map(|(group, endpoint)| (*group, endpoint.cluster_id())),
-        ))
+        if kind != catalog::QUERY {
+            return None;
+        }
+        let endpoints = self.endpoints.read();
+        let groups = endpoints.iter().map(|(group, endpoint)| (*group, endpoint.cluster_id()));
+        Some(catalog::encode(groups))
     }
 }

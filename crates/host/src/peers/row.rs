@@ -267,11 +267,11 @@ fn copy(payloads: &[Bytes]) -> Vec<Bytes> {
     }
 
     let mut buffer = BytesMut::with_capacity(payloads.iter().map(Bytes::len).sum());
-    let copy = |payload: &Bytes| {
+    let copies = payloads.iter().map(|payload| {
         buffer.extend_from_slice(payload);
         buffer.split().freeze()
-    };
-    payloads.iter().map(copy).collect()
+    });
+    copies.collect()
 }
 
 #[cfg(test)]

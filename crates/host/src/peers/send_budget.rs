@@ -160,8 +160,12 @@ impl Endpoint {
 
         for &follower in paused {
             if tickets.iter().all(|ticket| ticket.follower != follower) {
-                let (owner, (allowance, is_used)) = (Weak::clone(&self.owner), Default::default());
-                let ticket = Arc::new(Ticket { follower, owner, allowance, is_used });
+                let ticket = Arc::new(Ticket {
+                    follower,
+                    owner: Weak::clone(&self.owner),
+                    allowance: AtomicUsize::new(0),
+                    is_used: AtomicBool::new(false),
+                });
                 self.links.read(host_of(follower), |link| {
                     link.budget.turns.lock().waiting.push_back(Arc::downgrade(&ticket));
                 });

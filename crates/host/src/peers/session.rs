@@ -144,7 +144,8 @@ impl Session {
         let same = self.admitted(link).filter(|before| before.session == session);
         let since = same.map_or(now, |before| before.since);
         self.admitted = Some(Admitted { session, host_start: link.start.load(Relaxed), since });
-        (self.needs_hello, self.was_refused) = (false, false);
+        self.needs_hello = false;
+        self.was_refused = false;
         self.last_greeting = Some(LastGreeting { at: now, repeats: 0, epoch: link.beats.epoch() });
     }
 
@@ -167,7 +168,7 @@ impl Session {
         now: Instant,
         timing: Timing,
     ) -> Option<Instant> {
-        let is_needed = self.needs_hello || self.is_peer && self.admitted(link).is_none();
+        let is_needed = self.needs_hello || (self.is_peer && self.admitted(link).is_none());
         if !is_needed || !link.beats.is_up() {
             return None;
         }
@@ -195,8 +196,10 @@ impl Session {
     /// Returns whether messages were lost since the last call. The caller must then tell the node.
     pub(super) fn take_loss(&mut self, link: Option<&Link>) -> bool {
         let losses = link.map_or(self.losses, |link| link.losses.load(Relaxed));
-        std::mem::take(&mut self.has_dropped)
-            | (std::mem::replace(&mut self.losses, losses) != losses)
+        let has_lost = losses != self.losses;
+        self.losses = losses;
+        let has_dropped = std::mem::take(&mut self.has_dropped);
+        has_lost || has_dropped
     }
 }
 

@@ -39,9 +39,15 @@ const SLOT_TIMEOUTS: (u32, u32) = (3, 10);
 
 impl SentSnapshot {
     fn new(number: u64, link: &Link, now: Instant, done: SnapshotDone) -> Self {
-        let (backlog, losses) = (link.backlog.lock(), link.losses.load(Relaxed));
-        let (answers, pushed) = (backlog.answers, backlog.totals.pushed);
-        Self { number, deadline: now + OUTCOME_TIMEOUT, done, losses, answers, pushed }
+        let backlog = link.backlog.lock();
+        Self {
+            number,
+            deadline: now + OUTCOME_TIMEOUT,
+            done,
+            losses: link.losses.load(Relaxed),
+            answers: backlog.answers,
+            pushed: backlog.totals.pushed,
+        }
     }
 
     /// Extends the deadline if the row may still wait behind others (H28). Returns whether the deadline has passed.
@@ -64,7 +70,7 @@ impl Endpoint {
     pub(crate) fn take_snapshot_slot(&self, member: u64) -> bool {
         let Some(link) = self.links.get(host_of(member)) else { return false };
         let now = (self.clock)();
-        let take = |session: &mut Session| {
+        let has_slot = self.with_session(member, |session| {
             if session.slot.is_none()
                 && session.slot_time.is_none_or(|barred_until| barred_until <= now)
             {
@@ -73,8 +79,8 @@ impl Endpoint {
                 session.slot_time = session.slot.as_ref().map(|_| now);
             }
             session.slot.is_some()
-        };
-        self.with_session(member, take) == Some(true)
+        });
+        has_slot == Some(true)
     }
 
     /// Releases the session's snapshot slot if it has been idle for too long. Returns when to call this again.
@@ -89,7 +95,8 @@ impl Endpoint {
         if now < expires {
             return Some(expires);
         }
-        (session.slot, session.slot_time) = (None, Some(now + timeout * SLOT_TIMEOUTS.1));
+        session.slot = None;
+        session.slot_time = Some(now + timeout * SLOT_TIMEOUTS.1);
         None
     }
 
@@ -184,27 +191,25 @@ impl Endpoint {
         payloads: Vec<Bytes>,
     ) {
         let number = snapshot.number;
-        let answer = move |this: &Self, outcome: Result<(), Refusal>| {
-            let refused = outcome.err().map(|refusal| (&refusal).into());
-            this.send_row(
-                from,
-                session,
-                Body::SnapshotOutcome(SnapshotOutcome { number, refused }),
-            );
-        };
-        let (Some(this), Some(content)) = (self.this.upgrade(), payloads.into_iter().next()) else {
-            return;
-        };
-        if self.is_storing.swap(true, AcqRel) {
-            return answer(self, Err(Refusal::Busy));
+        let Some(this) = self.this.upgrade() else { return };
+        let Some(content) = payloads.into_iter().next() else { return };
+
+        let was_storing = self.is_storing.swap(true, AcqRel);
+        if was_storing {
+            return self.send_outcome(from, session, number, Err(Refusal::Busy));
         }
 
         self.jobs.spawn(JobKind::Read, move || {
             let outcome =
                 this.store(from, session, snapshot, content.len() as u64, &mut &content[..]);
             this.is_storing.store(false, Release);
-            answer(&this, outcome);
+            this.send_outcome(from, session, number, outcome);
         });
+    }
+
+    fn send_outcome(&self, to: u64, session: u64, number: u64, outcome: Result<(), Refusal>) {
+        let refused = outcome.err().map(|refusal| (&refusal).into());
+        self.send_row(to, session, Body::SnapshotOutcome(SnapshotOutcome { number, refused }));
     }
 
     /// Passes a snapshot to the node, and blocks until the node has stored or refused it.

@@ -36,17 +36,21 @@ impl Endpoint {
             };
             let admitted =
                 session.admitted(&link).filter(|_| is_related && !self.is_paused.load(Relaxed));
-            let announcement_on = |link| {
-                admitted.map(|admitted| Announcement { session: admitted.session, term, link })
-            };
-            let own = announcement_on(link.beats.id);
-            if std::mem::replace(&mut session.announced, own) != own {
+            let own = admitted.map(|admitted| Announcement {
+                session: admitted.session,
+                term,
+                link: link.beats.id,
+            });
+            if session.announced != own {
+                session.announced = own;
                 link.beats.announce(self.notice(member, own));
             }
 
             if !link.beats.is_up() {
                 liveness.silent.push(member);
-            } else if own.is_some() && session.heard == announcement_on(link.beats.peer_id()) {
+            } else if let Some(own) = own
+                && session.heard == Some(Announcement { link: link.beats.peer_id(), ..own })
+            {
                 liveness.supporters.push(member);
             }
         }
@@ -58,7 +62,8 @@ impl Endpoint {
     fn notice(&self, to: u64, announcement: Option<Announcement>) -> Notice {
         let (session, term) =
             announcement.map_or((0, 0), |announcement| (announcement.session, announcement.term));
-        let (from, to) = (generation_of(self.member()), generation_of(to));
+        let from = generation_of(self.member());
+        let to = generation_of(to);
         Notice { group: self.group, from, to, session, term }
     }
 
@@ -94,12 +99,11 @@ impl Endpoint {
 
     /// The voters that follow this leader, by their notices.
     pub(crate) fn following_voters(&self) -> Vec<u64> {
-        let follows = |session: &Session| {
-            session.is_voter && session.heard.is_some() && session.announced.is_some()
-        };
         let sessions = self.sessions.lock();
-        let mut voters: Vec<u64> =
-            sessions.iter().filter(|(_, session)| follows(session)).map(|(id, _)| *id).collect();
+        let following = sessions.iter().filter(|(_, session)| {
+            session.is_voter && session.heard.is_some() && session.announced.is_some()
+        });
+        let mut voters: Vec<u64> = following.map(|(id, _)| *id).collect();
         drop(sessions);
         voters.retain(|voter| self.reaches(*voter));
         voters

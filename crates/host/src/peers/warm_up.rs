@@ -85,8 +85,9 @@ impl Router {
         if warm_up.next.is_none() {
             warm_up.restarts = 0;
         } else if warm_up.restarts < MAX_RESTARTS {
-            (warm_up.next, warm_up.is_due, warm_up.restarts) =
-                (Some(0), false, warm_up.restarts + 1);
+            warm_up.next = Some(0);
+            warm_up.is_due = false;
+            warm_up.restarts += 1;
         }
     }
 
@@ -95,9 +96,11 @@ impl Router {
     pub(crate) fn wake_dormant(&self, window: usize, now: Instant, until: Instant) {
         let mut warm_up = self.warm_up.lock();
         let WarmUp { next, is_due, electing, .. } = &mut *warm_up;
-        let is_electing = |endpoint: Arc<Endpoint>| endpoint.wakefulness.is(Leadership::Electing);
         electing.retain(|(endpoint, until)| {
-            now < *until && endpoint.upgrade().is_some_and(is_electing)
+            now < *until
+                && endpoint
+                    .upgrade()
+                    .is_some_and(|endpoint| endpoint.wakefulness.is(Leadership::Electing))
         });
 
         let Some(first) = next.or_else(|| std::mem::take(is_due).then_some(0)) else { return };

@@ -30,21 +30,21 @@ impl Budgets {
 
     /// Records that a group's memory has changed from `before` to `now`. Returns how much the group may hold.
     pub(super) fn update(&self, before: Memory, now: Memory) -> Memory {
-        let free = |total: &AtomicU64, limit: u64, change: u64| {
-            let held =
-                if change == 0 { total.load(Relaxed) } else { total.fetch_add(change, Relaxed) };
-            limit.saturating_sub(held.wrapping_add(change))
-        };
+        let cache = charge(&self.cache, self.limit.cache, now.cache.wrapping_sub(before.cache));
+        let backlog =
+            charge(&self.backlog, self.limit.backlog, now.backlog.wrapping_sub(before.backlog));
         let floor = MIN_BACKLOG.min(self.limit.backlog / MIN_BACKLOG_DIVISOR);
-        Memory::new(
-            free(&self.cache, self.limit.cache, now.cache.wrapping_sub(before.cache)),
-            free(&self.backlog, self.limit.backlog, now.backlog.wrapping_sub(before.backlog))
-                .max(floor),
-        )
+        Memory::new(cache, backlog.max(floor))
     }
 
     /// The memory that all groups hold.
     pub(crate) fn held(&self) -> Memory {
         Memory::new(self.cache.load(Relaxed), self.backlog.load(Relaxed))
     }
+}
+
+/// Adds `change` to `total`, and returns how much of `limit` is then free. A decrease wraps around.
+fn charge(total: &AtomicU64, limit: u64, change: u64) -> u64 {
+    let held = if change == 0 { total.load(Relaxed) } else { total.fetch_add(change, Relaxed) };
+    limit.saturating_sub(held.wrapping_add(change))
 }

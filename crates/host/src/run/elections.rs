@@ -45,7 +45,8 @@ struct Slots {
 impl Elections {
     /// Frees expired slots, grants free slots to waiting groups for `timeout`, and wakes those groups.
     pub(crate) fn tick(&self, now: Instant, timeout: Duration) {
-        let (mut slots, mut granted) = (self.slots.lock(), Vec::new());
+        let mut slots = self.slots.lock();
+        let mut granted = Vec::new();
         slots.taken.retain(|_, until| now < *until);
         while slots.taken.len() < MAX_CAMPAIGNS
             && let Some(((_, group), replica)) = slots.waiting.pop_first()
@@ -62,7 +63,8 @@ impl Elections {
 
     /// Takes a slot until `until`, or queues for one.
     fn take(&self, replica: &Arc<Replica>, due: Instant, until: Instant) -> bool {
-        let (mut slots, group) = (self.slots.lock(), replica.group.id);
+        let mut slots = self.slots.lock();
+        let group = replica.group.id;
         let is_free = slots.waiting.is_empty() && slots.taken.len() < MAX_CAMPAIGNS;
         let has_slot = is_free || slots.taken.contains_key(&group);
         if has_slot {
@@ -104,7 +106,8 @@ impl Candidacy {
     }
 
     pub(super) const fn make_eager(&mut self) {
-        (self.is_eager, self.next) = (true, None);
+        self.is_eager = true;
+        self.next = None;
     }
 
     /// Whether the member is to campaign now.
@@ -116,7 +119,8 @@ impl Candidacy {
     ) -> bool {
         let is_new_term =
             self.term.replace(standing.term).is_some_and(|term| term != standing.term);
-        let (elections, timing) = (&replica.scheduler.elections, replica.endpoint.timing());
+        let elections = &replica.scheduler.elections;
+        let timing = replica.endpoint.timing();
         if standing.slow_until.is_some() {
             let mut until = elections.slow_until.lock();
             *until = standing.slow_until.max(*until);
@@ -124,14 +128,16 @@ impl Candidacy {
 
         if standing.leader != 0 || standing.has_unapplied_change {
             self.queries = 0;
-            (self.next, self.is_eager) = (None, self.is_eager && standing.leader == 0);
+            self.next = None;
+            self.is_eager &= standing.leader == 0;
             self.release(replica, true);
             return false;
         }
 
-        let (own, configuration) = (replica.group.member, standing.configuration);
-        let voters = configuration.voters();
-        let is_voter = voters.contains(&own) || configuration.voters_outgoing().contains(&own);
+        let own = replica.group.member;
+        let voters = standing.configuration.voters();
+        let is_voter =
+            voters.contains(&own) || standing.configuration.voters_outgoing().contains(&own);
         let reached =
             voters.iter().filter(|id| **id == own || replica.endpoint.reaches(**id)).count();
         let prospect = if is_voter && 2 * reached > voters.len() {
@@ -139,30 +145,21 @@ impl Candidacy {
         } else {
             Prospect::Query
         };
-        let (now, timeout) = ((replica.scheduler.clock)(), timing.election_timeout());
+
+        let now = (replica.scheduler.clock)();
+        let timeout = timing.election_timeout();
         // Campaigns that follow each other faster than votes are synced would elect nobody.
         let attempt = timeout + ELECTION_ROUNDS * replica.scheduler.rounds.usual().min(2 * timeout);
-        let pause = |queries: u32| match prospect {
-            Prospect::Query if is_voter => timeout.mul_f64(
-                f64::from(QUERY_TIMEOUTS.min(1 << queries.saturating_sub(1).min(8)))
-                    * (1.0 + fastrand::f64()),
-            ),
-            _ => attempt.mul_f64(1.0 + fastrand::f64()),
-        };
+        let backs_off = is_voter && prospect == Prospect::Query;
         let due = match self.next.filter(|(earlier, _)| *earlier == prospect && !is_new_term) {
             Some((_, due)) => due,
             // In a new term, an election is under way.
-            None if is_new_term || prospect == Prospect::Query => now + pause(self.queries),
+            None if is_new_term || prospect == Prospect::Query => {
+                now + self.pause(backs_off, timeout, attempt)
+            }
             None if self.is_eager || voters.len() == 1 => now,
             None => {
-                let order = |id: u64| {
-                    (standing.cluster.profile(id).priority(), shuffled(replica.group.id, id))
-                };
-                let is_before = |id: u64| {
-                    order(id) > order(own) || id != own && elections.is_draining.load(Relaxed)
-                };
-                let rank =
-                    voters.iter().filter(|id| !silent.contains(id) && is_before(**id)).count();
+                let rank = campaign_rank(replica, standing, silent);
                 // A message from a live leader would arrive within two ticks.
                 now + 2 * timing.tick + attempt / 2 * rank as u32
             }
@@ -188,20 +185,48 @@ impl Candidacy {
         }
 
         self.release(replica, false);
-        (self.next, self.is_eager) = (Some((prospect, now + pause(self.queries))), false);
+        self.next = Some((prospect, now + self.pause(backs_off, timeout, attempt)));
+        self.is_eager = false;
         prospect == Prospect::Campaign
+    }
+
+    /// The pause before the next attempt, with jitter. A voter without a majority `backs_off` with each query.
+    fn pause(&self, backs_off: bool, timeout: Duration, attempt: Duration) -> Duration {
+        let jitter = 1.0 + fastrand::f64();
+        if !backs_off {
+            return attempt.mul_f64(jitter);
+        }
+        let timeouts = QUERY_TIMEOUTS.min(1 << self.queries.saturating_sub(1).min(8));
+        timeout.mul_f64(f64::from(timeouts) * jitter)
     }
 
     /// Leaves the queue, and frees a slot that was granted while waiting. If the election `is_over`, frees any slot.
     fn release(&mut self, replica: &Replica, is_over: bool) {
         let queued = self.queued.take();
-        if queued.is_some() || is_over && self.has_slot {
-            let (mut slots, group) = (replica.scheduler.elections.slots.lock(), replica.group.id);
-            if let Some(due) = queued {
-                slots.waiting.remove(&(due, group));
-            }
-            slots.taken.remove(&group);
-            self.has_slot = false;
+        let frees_slot = is_over && self.has_slot;
+        if queued.is_none() && !frees_slot {
+            return;
         }
+
+        let group = replica.group.id;
+        let mut slots = replica.scheduler.elections.slots.lock();
+        if let Some(due) = queued {
+            slots.waiting.remove(&(due, group));
+        }
+        slots.taken.remove(&group);
+        self.has_slot = false;
     }
+}
+
+/// How many voters that are not `silent` campaign before this member. A host that hands over goes last.
+fn campaign_rank(replica: &Replica, standing: &Standing<'_>, silent: &[u64]) -> usize {
+    let own = replica.group.member;
+    let voters = standing.configuration.voters();
+    let others = voters.iter().copied().filter(|id| *id != own && !silent.contains(id));
+    if replica.scheduler.elections.is_draining.load(Relaxed) {
+        return others.count();
+    }
+
+    let order = |id: u64| (standing.cluster.profile(id).priority(), shuffled(replica.group.id, id));
+    others.filter(|id| order(*id) > order(own)).count()
 }

@@ -57,24 +57,27 @@ pub(crate) fn batch_wakes(work: &mut dyn FnMut()) {
 
     impl Drop for Batch {
         fn drop(&mut self) {
-            for (work, woken) in
-                WORKS.into_iter().zip(BATCH.replace(self.0.take()).unwrap_or_default())
-            {
-                // A caller's waker may have woken the groups of another host.
-                let mut woken = woken.into_iter().peekable();
-                while let Some(scheduler) =
-                    woken.peek().map(|replica| Arc::clone(&replica.scheduler))
-                {
-                    let is_same =
-                        |replica: &Arc<Replica>| Arc::ptr_eq(&replica.scheduler, &scheduler);
-                    scheduler.queue(work).push_all(std::iter::from_fn(|| woken.next_if(is_same)));
-                }
+            let woken = BATCH.replace(self.0.take()).unwrap_or_default();
+            for (work, replicas) in WORKS.into_iter().zip(woken) {
+                enqueue_all(work, replicas);
             }
         }
     }
 
     let _batch = Batch(BATCH.replace(Some(Woken::default())));
     work();
+}
+
+fn enqueue_all(work: Work, replicas: Vec<Arc<Replica>>) {
+    // A caller's waker may have woken the groups of another host.
+    let mut replicas = replicas.into_iter().peekable();
+    while let Some(first) = replicas.peek() {
+        let scheduler = Arc::clone(&first.scheduler);
+        let of_same_host = std::iter::from_fn(|| {
+            replicas.next_if(|replica| Arc::ptr_eq(&replica.scheduler, &scheduler))
+        });
+        scheduler.queue(work).push_all(of_same_host);
+    }
 }
 
 /// The FIFO run queues of the groups. A group that still has work after its turn is queued again.
@@ -99,19 +102,18 @@ pub(crate) struct Scheduler {
 
 impl Scheduler {
     pub(crate) fn new(mode: Mode, clock: Clock, budgets: Budgets, workers: usize) -> Self {
-        let (elections, rounds, unsettled, successors, queues, timers) = Default::default();
         Self {
             mode,
             never: clock() + NEVER,
             clock,
             budgets,
             workers,
-            elections,
-            rounds,
-            unsettled,
-            successors,
-            queues,
-            timers,
+            elections: Elections::default(),
+            rounds: RoundTimer::default(),
+            unsettled: Mutex::default(),
+            successors: Mutex::default(),
+            queues: Default::default(),
+            timers: Mutex::default(),
         }
     }
 
@@ -137,20 +139,24 @@ impl Scheduler {
 
     /// Wakes up to `most` of the groups whose next pass is due, the longest overdue first.
     pub(crate) fn fire_timers(&self, now: Instant, most: usize) {
-        let next = || {
-            let mut timers = self.timers.lock();
-            Some(timers.first_entry().filter(|timer| timer.key().0 <= now)?.remove_entry())
-        };
         batch_wakes(&mut || {
             let mut woken = 0;
             while woken < most
-                && let Some(((armed, _), replica)) = next()
+                && let Some((armed, replica)) = self.pop_timer(now)
             {
                 if replica.upgrade().is_some_and(|replica| replica.fire(armed, now)) {
                     woken += 1;
                 }
             }
         });
+    }
+
+    /// Removes the earliest timer if it is due. Returns its deadline and its replica.
+    fn pop_timer(&self, now: Instant) -> Option<(Instant, Weak<Replica>)> {
+        let mut timers = self.timers.lock();
+        let timer = timers.first_entry().filter(|timer| timer.key().0 <= now)?;
+        let ((armed, _), replica) = timer.remove_entry();
+        Some((armed, replica))
     }
 
     pub(crate) fn close(&self) {
@@ -195,7 +201,6 @@ impl Replica {
         takes_snapshot: TakesSnapshot,
         endpoint: impl FnOnce(Weak<dyn Owner>) -> Arc<Endpoint>,
     ) -> Arc<Self> {
-        let (candidacy, node, timer) = Default::default();
         Arc::new_cyclic(|this: &Weak<Self>| {
             let endpoint = endpoint(Weak::clone(this) as _);
             let runtime = Arc::new(NodeRuntime {
@@ -213,10 +218,10 @@ impl Replica {
                 log,
                 scheduler,
                 takes_snapshot,
-                candidacy,
-                node,
+                candidacy: Mutex::default(),
+                node: OnceLock::new(),
                 runtime,
-                timer,
+                timer: Mutex::default(),
             }
         })
     }
@@ -306,7 +311,8 @@ impl Replica {
     fn schedule(self: &Arc<Self>, due: Instant) {
         let mut timer = self.timer.lock();
         let is_overdue = timer.upkeep.is_some_and(|at| at <= (self.scheduler.clock)());
-        if self.endpoint.take_change(&self.endpoint.upkeep) || is_overdue {
+        let has_changed = self.endpoint.take_change(&self.endpoint.upkeep);
+        if has_changed || is_overdue {
             timer.upkeep = MutexGuard::unlocked(&mut timer, || {
                 self.endpoint.maintain((self.scheduler.clock)())
             });
@@ -325,12 +331,18 @@ impl Replica {
 
     /// Gives the scheduler the time at which the next pass is due.
     fn arm(self: &Arc<Self>, timer: &mut Timer) {
-        if timer.armed != timer.due {
-            let (mut timers, id) = (self.scheduler.timers.lock(), self.group.id);
-            if let Some(earlier) = std::mem::replace(&mut timer.armed, timer.due) {
-                timers.remove(&(earlier, id));
-            }
-            timers.extend(timer.due.map(|due| ((due, id), Arc::downgrade(self))));
+        if timer.armed == timer.due {
+            return;
+        }
+
+        let id = self.group.id;
+        let mut timers = self.scheduler.timers.lock();
+        if let Some(earlier) = timer.armed {
+            timers.remove(&(earlier, id));
+        }
+        timer.armed = timer.due;
+        if let Some(due) = timer.due {
+            timers.insert((due, id), Arc::downgrade(self));
         }
     }
 
@@ -356,13 +368,17 @@ impl Replica {
 
     pub(crate) fn sync(self: &Arc<Self>) {
         let _scope = self.endpoint.log_scope().enter();
-        self.node.get().map(Hosted::sync);
+        if let Some(node) = self.node.get() {
+            node.sync();
+        }
         self.end(Work::Write);
     }
 
     pub(crate) fn apply(self: &Arc<Self>) {
         let _scope = self.endpoint.log_scope().enter();
-        self.begin(Work::Apply).map(Hosted::apply);
+        if let Some(node) = self.begin(Work::Apply) {
+            node.apply();
+        }
         self.end(Work::Apply);
     }
 

@@ -59,7 +59,8 @@ impl RoundTimer {
     pub(crate) fn end(&self, now: Instant, has_synced: bool) {
         let rounds = &mut *self.0.lock();
         if let Some(began) = rounds.began.take().filter(|_| has_synced) {
-            (rounds.previous, rounds.last) = (rounds.last, now.saturating_duration_since(began));
+            rounds.previous = rounds.last;
+            rounds.last = now.saturating_duration_since(began);
         }
     }
 
