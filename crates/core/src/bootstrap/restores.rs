@@ -18,8 +18,8 @@ pub fn begin_restore(store: &mut dyn LogStore, index: u64) -> Result<(), LogErro
     change_record(store, |earlier| earlier.max(index))
 }
 
-/// Clears the record after a restore without a failed read, unless it names a snapshot after `index`. That needs no sync,
-/// because another restore does no harm.
+/// Clears the record after a restore without a failed read, unless it names a snapshot after `index`. That needs no
+/// sync, because another restore does no harm.
 ///
 /// If the restore has replaced data that was [not trusted](Recovered::trusted_index), make it durable first. Otherwise
 /// a power cut could bring that data back.
