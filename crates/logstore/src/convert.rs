@@ -47,6 +47,7 @@ pub fn conf_state_to_record(conf_state: &ConfState) -> record::ConfState {
         ids.sort_unstable();
         ids
     }
+
     record::ConfState {
         voters: sorted(conf_state.get_voters()),
         learners: sorted(conf_state.get_learners()),
@@ -149,6 +150,7 @@ pub fn conf_change(change: &ChangeEntry) -> ConfChangeV2 {
         });
         single
     });
+
     let mut raft = ConfChangeV2::default();
     raft.set_changes(list_to_raft(steps.collect()));
     raft.set_transition(match change.transition {

@@ -169,6 +169,7 @@ pub fn decode_state(bytes: &[u8]) -> Result<LogState, DecodeError> {
     if last.checked_add(1).is_none_or(|next| first > next) {
         return Err(DecodeError::Bounds { first, last });
     }
+
     let snapshot = mark.map(|MarkRecord { index, term, conf_state }| {
         SnapshotMark::new(index, term, convert::conf_state_from_record(conf_state))
     });
@@ -216,6 +217,7 @@ fn unframe<M: Message + Default>(expected: u8, bytes: &[u8]) -> Result<M, Decode
     let Some(([tag, version, protobuf @ ..], _)) = verified else {
         return Err(DecodeError::Checksum { len: bytes.len() });
     };
+
     if *tag != expected {
         return Err(DecodeError::Tag { found: *tag, expected });
     }

@@ -72,6 +72,7 @@ impl Log for Scoped {
     fn log(&self, record: &Record<'_>) {
         let (logger, text) = (facade::logger(), record.args());
         let Some(LogScope { host, group }) = CURRENT.get() else { return logger.log(record) };
+
         let own = (("host", host), (group != 0).then_some(("group", group)));
         let fields: [&dyn Source; 3] = [&own.0, &own.1, record.key_values()];
         let (fields, mut scoped) = (&fields[..], record.to_builder());

@@ -58,6 +58,7 @@ impl LogState {
             (next.first_index, next.last_index) = (mark.index + 1, mark.index);
             next.snapshot = Some(mark.clone());
         }
+
         // Only the first entry may overwrite an earlier one.
         let mut lowest = next.first_index;
         for entry in *entries {
@@ -67,6 +68,7 @@ impl LogState {
             }
             (next.last_index, lowest) = (entry.index, entry.index + 1);
         }
+
         if let Some(hard_state) = hard_state {
             next.hard_state = hard_state.clone();
         }

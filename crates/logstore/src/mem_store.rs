@@ -90,6 +90,7 @@ impl Log {
             low = entry.index + 1;
             next = low;
         }
+
         match &batch.compact {
             Some(mark) if mark.index >= next => {
                 Err(LogError::Unavailable { index: mark.index, last: next - 1 })
@@ -248,6 +249,7 @@ impl LogStore for MemStore {
         let mut inner = self.inner.lock();
         inner.check()?;
         inner.current.check(batch)?;
+
         if inner.faults.full {
             return Err(LogError::NoSpace { source: io::ErrorKind::StorageFull.into() });
         }
@@ -255,6 +257,7 @@ impl LogStore for MemStore {
             inner.poisoned = Some("write");
             return Err(injected("write"));
         }
+
         let batch = OwnedBatch::new(batch);
         inner.current.apply(&batch);
         inner.pending.push(batch);
@@ -268,6 +271,7 @@ impl LogStore for MemStore {
             inner.poisoned = Some("sync");
             return Err(injected("sync"));
         }
+
         let Inner { durable, pending, .. } = &mut *inner;
         for batch in pending.drain(..) {
             durable.apply(&batch);
@@ -283,6 +287,7 @@ impl LogStore for MemStore {
         if before > covered + 1 {
             return Err(LogError::NoMark { before });
         }
+
         inner.current.release(before);
         inner.durable.release(before);
         Ok(())
@@ -310,6 +315,7 @@ impl LogReader for MemStore {
         if high > log.last() + 1 {
             return Err(LogError::Unavailable { index: high - 1, last: log.last() });
         }
+
         let range = (low - log.before - 1) as usize..(high - log.before - 1) as usize;
         let mut bytes = 0;
         let mut entries = Vec::new();

@@ -46,10 +46,12 @@ impl Drain for ToLog {
         if level > log::max_level() || !log::logger().enabled(&metadata) {
             return Ok(());
         }
+
         let mut line = Line(record.msg().to_string());
         // A value that cannot be formatted is left out; the message itself is worth more.
         let _ = record.kv().serialize(record, &mut line);
         let _ = values.serialize(record, &mut line);
+
         let text = with_hex_ids(&line.0);
         log::Log::log(
             &Scoped,
@@ -83,6 +85,7 @@ fn with_hex_ids(text: &str) -> String {
         // A number within a word or a fraction is no id.
         let own = !before.ends_with(|c: char| c.is_alphanumeric() || c == '.' || c == '_')
             && !after.starts_with(|c: char| c.is_alphanumeric() || c == '_');
+
         out.push_str(before);
         match digits.parse::<u64>() {
             Ok(id) if own && digits.len() >= ID_DIGITS => out.push_str(&format!("{id:x}")),

@@ -104,6 +104,7 @@ impl<'a> LogBatch<'a> {
             let Some(last) = entries.last().filter(|_| !later.is_empty()) else {
                 return Some(std::mem::take(&mut self));
             };
+
             self.entries = later;
             let mut hard_state = self.hard_state.clone();
             if let Some(hard_state) = &mut hard_state {

@@ -251,6 +251,7 @@ impl LogStore for WalStore {
                 data: convert::from_raft(entry.data.clone()),
             });
         }
+
         let batch = oarlock_wal::Batch {
             metadata: batch.metadata.clone(),
             install: batch.install.as_ref().map(Into::into),
@@ -262,6 +263,7 @@ impl LogStore for WalStore {
             }),
             compact: batch.compact.as_ref().map(Into::into),
         };
+
         let result = append(&self.wal, &batch);
         // The tail cache keeps the payloads if they are needed.
         self.buffer.clear();
@@ -306,6 +308,7 @@ fn append(wal: &Wal, batch: &oarlock_wal::Batch<'_>) -> Result<Ticket, oarlock_w
     if batch.compact.is_none() && batch.install.is_none() {
         return wal.append(batch);
     }
+
     let mut complete = batch.clone();
     complete.metadata.get_or_insert_with(|| wal.metadata());
     complete.hard_state.get_or_insert_with(|| wal.hard_state());
