@@ -70,19 +70,20 @@ impl Log for Scoped {
     }
 
     fn log(&self, record: &Record<'_>) {
-        let (logger, text) = (facade::logger(), record.args());
+        let logger = facade::logger();
         let Some(LogScope { host, group }) = CURRENT.get() else { return logger.log(record) };
 
-        let own = (("host", host), (group != 0).then_some(("group", group)));
-        let fields: [&dyn Source; 3] = [&own.0, &own.1, record.key_values()];
-        let (fields, mut scoped) = (&fields[..], record.to_builder());
-        let scoped = scoped.key_values(&fields);
-        match group {
-            0 => logger.log(&scoped.args(format_args!("host {host}: {text}")).build()),
-            _ => {
-                logger
-                    .log(&scoped.args(format_args!("host {host}, group {group}: {text}")).build());
-            }
+        let host_field = ("host", host);
+        let group_field = (group != 0).then_some(("group", group));
+        let fields: &[&dyn Source] = &[&host_field, &group_field, record.key_values()];
+        let mut scoped = record.to_builder();
+        scoped.key_values(&fields);
+
+        let text = record.args();
+        if group == 0 {
+            logger.log(&scoped.args(format_args!("host {host}: {text}")).build());
+        } else {
+            logger.log(&scoped.args(format_args!("host {host}, group {group}: {text}")).build());
         }
     }
 

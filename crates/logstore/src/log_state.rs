@@ -55,7 +55,8 @@ impl LogState {
             next.metadata = metadata.clone();
         }
         if let Some(mark) = install {
-            (next.first_index, next.last_index) = (mark.index + 1, mark.index);
+            next.first_index = mark.index + 1;
+            next.last_index = mark.index;
             next.snapshot = Some(mark.clone());
         }
 
@@ -66,7 +67,8 @@ impl LogState {
             if !(lowest..=expected).contains(&entry.index) {
                 return Err(LogError::Gap { found: entry.index, expected });
             }
-            (next.last_index, lowest) = (entry.index, entry.index + 1);
+            next.last_index = entry.index;
+            lowest = entry.index + 1;
         }
 
         if let Some(hard_state) = hard_state {

@@ -105,7 +105,8 @@ impl Log {
         }
         if let Some(mark) = &batch.install {
             self.entries.clear();
-            (self.before, self.before_term) = (mark.index, mark.term);
+            self.before = mark.index;
+            self.before_term = mark.term;
             self.snapshot = Some(mark.clone());
         }
         if let Some(first) = batch.entries.first() {
@@ -126,7 +127,8 @@ impl Log {
         while self.before + 1 < before
             && let Some(entry) = self.entries.pop_front()
         {
-            (self.before, self.before_term) = (entry.index, entry.term);
+            self.before = entry.index;
+            self.before_term = entry.term;
         }
     }
 }

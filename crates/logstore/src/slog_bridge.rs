@@ -80,15 +80,15 @@ fn with_hex_ids(text: &str) -> String {
     let mut rest = text;
     while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
         let (before, from) = rest.split_at(start);
-        let (digits, after) =
-            from.split_at(from.find(|c: char| !c.is_ascii_digit()).unwrap_or(from.len()));
+        let len = from.find(|c: char| !c.is_ascii_digit()).unwrap_or(from.len());
+        let (digits, after) = from.split_at(len);
         // A number within a word or a fraction is no id.
-        let own = !before.ends_with(|c: char| c.is_alphanumeric() || c == '.' || c == '_')
+        let stands_alone = !before.ends_with(|c: char| c.is_alphanumeric() || c == '.' || c == '_')
             && !after.starts_with(|c: char| c.is_alphanumeric() || c == '_');
 
         out.push_str(before);
         match digits.parse::<u64>() {
-            Ok(id) if own && digits.len() >= ID_DIGITS => out.push_str(&format!("{id:x}")),
+            Ok(id) if stands_alone && digits.len() >= ID_DIGITS => out.push_str(&format!("{id:x}")),
             _ => out.push_str(digits),
         }
         rest = after;

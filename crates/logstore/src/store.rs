@@ -112,7 +112,8 @@ impl<'a> LogBatch<'a> {
                 // written.
                 hard_state.commit = hard_state.commit.min(last.index);
             }
-            let (metadata, install) = (self.metadata.take(), self.install.take());
+            let metadata = self.metadata.take();
+            let install = self.install.take();
             Some(Self { metadata, install, entries, hard_state, compact: None })
         })
     }
@@ -131,11 +132,13 @@ impl<'a> LogBatch<'a> {
 /// How many entries fit into `limit` bytes; at least one, if there is any.
 fn fitting(entries: &[Entry], limit: u64) -> usize {
     let mut bytes = 0;
-    let fits = |entry: &&Entry| {
+    for (count, entry) in entries.iter().enumerate() {
         bytes += LogBatch::cost(entry);
-        bytes <= limit
-    };
-    entries.iter().take_while(fits).count().max(1).min(entries.len())
+        if bytes > limit {
+            return count.max(1);
+        }
+    }
+    entries.len()
 }
 
 /// A durable log, for its only writer.

@@ -52,10 +52,14 @@ impl LogReader for WalReader {
     fn space(&self) -> Space {
         let Self::Written(log) = self else { return Space::Enough };
         let Some(free) = log.space_on_full_disk() else { return Space::Enough };
-        match log.batch_limit().min(log.size() / 2) {
-            segment if free < segment / 2 => Space::Exhausted,
-            segment if free < segment => Space::Low,
-            _ => Space::Enough,
+
+        let segment = log.batch_limit().min(log.size() / 2);
+        if free < segment / 2 {
+            Space::Exhausted
+        } else if free < segment {
+            Space::Low
+        } else {
+            Space::Enough
         }
     }
 }

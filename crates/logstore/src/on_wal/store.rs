@@ -230,7 +230,8 @@ impl WalStore {
 impl LogStore for WalStore {
     fn state(&self) -> Result<LogState, LogError> {
         let wal = &self.wal;
-        let (first, last) = (wal.first_index(), wal.last_index());
+        let first = wal.first_index();
+        let last = wal.last_index();
         state(wal.metadata(), wal.hard_state(), wal.snapshot(), first, last)
     }
 
@@ -281,7 +282,7 @@ impl LogStore for WalStore {
     fn release(&mut self, before: u64) -> Result<(), LogError> {
         let released = self.wal.release(before).map_err(log_error)?;
         if released.segments > 0 {
-            let (segments, bytes) = (released.segments, released.bytes);
+            let oarlock_wal::Released { segments, bytes, .. } = released;
             log::info!(
                 target: LOG_TARGET, before, segments, bytes;
                 "freed {segments} segments of the log, {bytes} bytes: a snapshot covers the entries before {before}"

@@ -62,8 +62,7 @@ fn read_only(op: &'static str) -> LogError {
 impl LogStore for WalView {
     fn state(&self) -> Result<LogState, LogError> {
         let log = &self.log;
-        let (first, last) = (log.first_index(), log.last_index());
-        state(log.metadata(), log.hard_state(), log.snapshot(), first, last)
+        state(log.metadata(), log.hard_state(), log.snapshot(), log.first_index(), log.last_index())
     }
 
     fn reader(&self) -> Arc<dyn LogReader> {
