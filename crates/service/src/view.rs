@@ -35,8 +35,8 @@ type Encoded = io::Result<(SpooledTempFile, Option<CodecError>)>;
 /// The node logs it as the cause of the discarded snapshot, and a backup returns it.
 const UNFAITHFUL_CLONE: &str = "a snapshot or backup of a clone did not have the state's value, so it is discarded. \
     From now on, commands wait while the state itself is encoded. To avoid that wait, let `Clone` copy everything that \
-    commands change: look for an `Arc` around a `Mutex`, an `RwLock` or an atomic. If the next snapshot reports a value \
-    that changes when it is loaded, that value is the cause instead";
+    commands change: look for an `Arc` around a `Mutex`, an `RwLock` or an atomic. If the next snapshot reports a \
+    value that changes when it is loaded, that value is the cause instead";
 
 /// What a member's views need to know about its state, without keeping the state in memory.
 #[derive(Default)]
