@@ -123,6 +123,7 @@ impl Member {
         if FOUNDERS.contains(&id) {
             storage.initialize((FOUNDERS.to_vec(), vec![]))?;
         }
+
         let raw = RawNode::new(&config, storage, &slog::Logger::root(slog::Discard, slog::o!()))?;
         let mut member = Self { raw, words: BTreeSet::new(), cluster: Cluster::new(CLUSTER) };
         for founder in FOUNDERS {
@@ -131,6 +132,7 @@ impl Member {
         if let Some(snapshot) = snapshot {
             member.restore(&snapshot.data)?;
         }
+
         member.drive(&mut |_| Ok(()))?;
         Ok(member)
     }
@@ -154,6 +156,7 @@ impl Member {
             ready.take_messages().into_iter().try_for_each(&mut *send)?;
             storage.persist(&ready)?;
             ready.take_persisted_messages().into_iter().try_for_each(&mut *send)?;
+
             if !ready.snapshot().is_empty() {
                 self.restore(&ready.snapshot().data)?;
             }
@@ -165,6 +168,7 @@ impl Member {
             committed.iter().try_for_each(|entry| self.apply(entry))?;
             self.raw.advance_apply();
         }
+
         let applied = self.raw.raft.raft_log.applied;
         if storage.needs_snapshot(applied) || applied >= storage.first_index()? + 1000 {
             storage.create_snapshot(
@@ -183,6 +187,7 @@ impl Member {
             );
             return Ok(());
         };
+
         let before = Configuration::from_conf_state(&to_record(&self.conf_state())?)?;
         // Every member refuses the same changes, such as a second addition of one id. raft-rs does not get those.
         if self.cluster.apply_plain_entry(&before, &change).is_ok() {
@@ -205,6 +210,7 @@ impl Member {
             None,
             GetEntriesContext::empty(false),
         )?;
+
         let HardState { term, vote, commit, .. } = self.raw.raft.hard_state();
         let (conf, state) =
             (to_record(&self.conf_state())?, membership::HardState::new(term, vote, commit));
@@ -220,6 +226,7 @@ impl Member {
             epoch,
             |_, _| (),
         )?;
+
         let entries = plan.appended.iter().map(|planned| Entry {
             index: planned.index,
             term: planned.term,
@@ -246,16 +253,19 @@ impl Member {
         let transport =
             TcpTransport::bind_urls(identity, &described(id, urls).peer_urls, TcpOptions::new())?;
         transport.start(Arc::new(Inbox(events.clone())))?;
+
         let commands = events.clone();
         thread::spawn(move || {
             let lines = io::stdin().lines().map_while(io::Result::ok).map(Event::Command);
             lines.chain([Event::End]).try_for_each(|event| commands.send(event).map_err(drop))
         });
+
         let (mut peers, mut next_tick) = (BTreeSet::from([id]), Instant::now());
         loop {
             for peer in self.cluster.members().filter(|member| peers.insert(member.id)) {
                 transport.add_peer(peer.id, &peer.peer_urls)?;
             }
+
             // raft-rs refuses messages of strangers, and proposals without a leader. Their senders try again.
             match inbox.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
                 Ok(Event::Message(message)) => drop(self.raw.step(message)),
@@ -281,6 +291,7 @@ impl Member {
                 Ok(Event::End) => return Ok(()),
                 Err(_) => {}
             }
+
             if Instant::now() >= next_tick {
                 self.raw.tick();
                 next_tick = Instant::now() + TICK;
@@ -334,6 +345,7 @@ impl Process {
         };
         let (mut answers, deadline) =
             (BufReader::new(output).lines(), Instant::now() + Duration::from_secs(60));
+
         while Instant::now() < deadline {
             writeln!(input, "{command}")?;
             if answers.next().ok_or("the member has ended")??.trim() == expected {
@@ -360,6 +372,7 @@ fn main() -> Result {
         }
         return open()?.serve(urls);
     }
+
     // These ports lie below those that the system gives to outgoing connections.
     let ports = 10_000 + (std::process::id() % 1500) as u16 * 3..15_000;
     let free = ports.filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());

@@ -19,6 +19,7 @@ pub(crate) fn batch_len(log: &wal::Wal, records: &[wal::Entry]) -> usize {
     if records.len() <= 1 {
         return records.len();
     }
+
     let (limit, mut bytes) = (log.batch_limit(), 0);
     let fits = |record: &&wal::Entry| {
         bytes += record.data.len() as u64 + OVERHEAD;
@@ -84,6 +85,7 @@ pub(crate) fn encode(entry: &Entry) -> wal::Entry {
     if entry.context.is_empty() {
         return wal::Entry::new(entry.index, entry.term, kind, entry.data.clone());
     }
+
     let len = (entry.context.len() as u32).to_le_bytes(); // a longer one fits no segment, and is refused
     let payload = [&entry.data[..], &entry.context[..], &len].concat();
     wal::Entry::new(entry.index, entry.term, kind | HAS_CONTEXT, payload)
@@ -99,6 +101,7 @@ pub(crate) fn decode(stored: wal::Entry) -> Option<Entry> {
         2 => EntryType::EntryConfChangeV2,
         _ => return None,
     });
+
     // The bytes are copied. A slice that the user's state keeps would keep a whole segment open, and on the disk.
     let mut data = &data[..];
     if kind & HAS_CONTEXT != 0 {
@@ -107,6 +110,7 @@ pub(crate) fn decode(stored: wal::Entry) -> Option<Entry> {
         (data, context) = rest.split_at(rest.len().checked_sub(u32::from_le_bytes(*len) as usize)?);
         entry.context = convert(context.to_vec());
     }
+
     (entry.index, entry.term, entry.sync_log) = (index, term, kind & SYNC_LOG != 0);
     entry.data = convert(data.to_vec());
     Some(entry)

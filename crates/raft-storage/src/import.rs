@@ -72,6 +72,7 @@ impl Options {
     ) -> Result<(), Error> {
         let dir = dir.as_ref();
         let plan = Plan::new(source, config.applied, members, snapshot)?;
+
         let log = self.unused_log(dir, config.id, IMPORTING)?;
         let _maintainer = self.has_maintainer.then(|| Maintainer::spawn(&log)).transpose()?;
         begin(&log, dir, plan.base)?;
@@ -79,6 +80,7 @@ impl Options {
         check_types(config.applied.max(plan.snapshot.map_or(0, |it| id_of(it).index)), &changes)?;
         let confs =
             plan.confs(&changes, &source.initial_state().map_err(unreadable)?.conf_state)?;
+
         let files = self.snapshots.clone().open(dir.join("snap"))?;
         if let Some(snapshot) = plan.snapshot {
             let id = id_of(snapshot);
@@ -86,6 +88,7 @@ impl Options {
             file.hurry();
             write_file(file, &snapshot.data)?;
         }
+
         if Outline::of(source)? != plan.outline {
             return Err(Error::Source("it has changed meanwhile; stop the member first".into()));
         }
@@ -151,6 +154,7 @@ impl<'a> Plan<'a> {
         if reached < outline.first - 1 {
             return Err(Error::Compacted { applied, first: outline.first });
         }
+
         let base = base_of(source, outline.first, covered, reached)?;
         let term_at = |index| {
             if index == base.index { Ok(base.term) } else { source.term(index).map_err(unreadable) }
@@ -163,6 +167,7 @@ impl<'a> Plan<'a> {
                     .into(),
             ));
         }
+
         let snapshot = snapshot.filter(|_| covered.index >= base.index.max(1));
         let continues_applied = applied >= base.index.max(1);
         if let Some(snapshot) = snapshot {
@@ -195,6 +200,7 @@ impl<'a> Plan<'a> {
                 )));
             }
         }
+
         if members.voters.is_empty() && continues_applied {
             return Err(Error::Source(format!(
                 "no voters are given; name those at index {applied}"
@@ -214,6 +220,7 @@ impl<'a> Plan<'a> {
     ) -> Result<BTreeMap<u64, ConfState>, Error> {
         let head = self.snapshot.map(Snapshot::get_metadata);
         let of_snapshot = head.map(|head| (head.index, head.get_conf_state()));
+
         let mut confs = BTreeMap::new();
         for (index, conf) in of_snapshot.into_iter().chain(self.members) {
             if !stored.voters.is_empty() && !agree([(index, conf), (u64::MAX, stored)], changes) {
@@ -230,6 +237,7 @@ impl<'a> Plan<'a> {
                      them explains that; give the members at the applied index"
                 )));
             }
+
             let since = changes.range(..=index).next_back().map_or(self.base.index, |(at, _)| *at);
             if conf.voters.is_empty() || confs.contains_key(&since) {
                 continue; // the log or the snapshot names the members
@@ -266,6 +274,7 @@ fn agree(mut confs: [(u64, &ConfState); 2], changes: &Changes) -> bool {
     if between.clone().next().is_none() {
         return roles(older) == roles(newer);
     }
+
     let mut assigned = BTreeSet::<(u64, i32)>::new();
     for (_, steps) in between {
         let Some(steps) = steps else { return true }; // it may assign any role
@@ -289,14 +298,17 @@ fn check_not_too_new(
     // While a log only adds and removes single voters, the first change of each tells whether it is a founder.
     let mut tells_founders = applied == 0;
     let mut named = BTreeSet::new();
+
     for (position, (index, steps)) in changes.range(applied + 1..).enumerate() {
         let Some(steps) = steps else { break };
         may_be_bootstrap &= steps.iter().all(|(_, kind)| *kind == AddNode as i32);
         tells_founders &= matches!(steps[..], [(_, kind)] if kind != AddLearnerNode as i32);
+
         // A change may restore an earlier role. But the source's own members may be those after any later change.
         let may_restore =
             (!is_sources_own || tells_founders) && steps.iter().any(|(id, _)| named.contains(id));
         named.extend(steps.iter().map(|(id, _)| *id));
+
         let ends_joint = steps.is_empty();
         let has_result = !ends_joint && steps.iter().all(|(id, kind)| role(given, id) == *kind);
         if position == 0 && is_joint != ends_joint
@@ -351,6 +363,7 @@ fn base_of(
         Ok(0) | Err(raft::Error::Store(StorageError::Compacted | StorageError::Unavailable)) => {}
         term => return Ok(EntryId::new(index, term.map_err(unreadable)?)),
     }
+
     if covered.index == index {
         return Ok(covered);
     }
@@ -371,6 +384,7 @@ fn begin(log: &Wal, dir: &Path, base: EntryId) -> Result<(), Error> {
             dir.display()
         )));
     }
+
     let mark = SnapshotMark::new(base.index, base.term, "");
     let _synced_by_release =
         log.append_replacing(&Batch::metadata(IMPORTING).with_install(mark))?;
@@ -385,6 +399,7 @@ fn copy_entries(source: &impl Storage, log: &Wal, last: u64) -> Result<Changes, 
         let low = log.last_index() + 1;
         let high = low.saturating_add(count).min(last.saturating_add(1));
         let read = source.entries(low, high, READ_BYTES, GetEntriesContext::empty(false));
+
         let mut records = Vec::new();
         for (index, entry) in (low..high).zip(read.map_err(unreadable)?) {
             if entry.index != index {
@@ -398,17 +413,20 @@ fn copy_entries(source: &impl Storage, log: &Wal, last: u64) -> Result<Changes, 
             unsynced += record.data.len() as u64;
             records.push(record);
         }
+
         if records.is_empty() {
             return Err(Error::Source(format!(
                 "it has a hole at entry {low}; replace this member"
             )));
         }
+
         let mut rest = &records[..];
         while !rest.is_empty() {
             let batch;
             (batch, rest) = rest.split_at(entry::batch_len(log, rest));
             let _ = log.append(&Batch::of(batch))?;
         }
+
         if unsynced >= SYNC_BYTES {
             log.sync()?;
             unsynced = 0;

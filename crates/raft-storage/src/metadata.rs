@@ -48,8 +48,10 @@ impl Metadata {
         let (words, []) = bytes.as_chunks() else { return None };
         let mut words = words.iter().copied().map(u64::from_le_bytes);
         words.next().filter(|magic| *magic == MAGIC)?;
+
         let (member, empty_at) = (words.next()?, words.next()?);
         let snapshot = Some(EntryId::new(words.next()?, words.next()?)).filter(|id| id.index > 0);
+
         let mut confs = BTreeMap::new();
         while let Some(index) = words.next() {
             let mut conf = ConfState { auto_leave: words.next()? != 0, ..ConfState::default() };

@@ -128,6 +128,7 @@ impl Options {
             }
             return Ok(self.log.create(log_dir, metadata)?);
         }
+
         let log = self.log.open(log_dir)?;
         if log.metadata() != IMPORTING {
             let has_members = !own_metadata(&log, dir, member)?.confs.is_empty();
@@ -147,9 +148,10 @@ impl Options {
     ) -> Result<(DiskStorage, Option<Snapshot>), Error> {
         let mut metadata = own_metadata(&log, dir, config.id)?;
         if let Some(id) = metadata.snapshot {
-            metadata = metadata.with_snapshot(id); // the first release kept `empty_at` beside a snapshot there
+            metadata = metadata.with_snapshot(id); // preview 1 kept `empty_at` beside a snapshot there
         }
         let state = State::new(metadata, conf_changes(&log)?, log.hard_state());
+
         let snapshots = self.snapshots.clone().open(dir.join("snap"))?;
         let maintainer = self.has_maintainer.then(|| Maintainer::spawn(&log)).transpose()?;
         let storage = DiskStorage::assemble(log, snapshots, maintainer, state);
@@ -254,6 +256,7 @@ impl DiskStorage {
         let (base, last) = (self.base(), self.log().last_index());
         let mut index = state.metadata.empty_at.max(*applied);
         let mut snapshot = None;
+
         // An imported log may begin before the first index whose members are known.
         let has_later_snapshot = state.metadata.snapshot.is_some_and(|id| id.index > index);
         if index < base || has_later_snapshot && state.precedes_known_members(index) {
@@ -264,6 +267,7 @@ impl DiskStorage {
             index = id.index;
             snapshot = Some(self.read_snapshot(id, state.conf_at(index)?)?);
         }
+
         self.check_within(index)?;
         state.conf = state.conf_at(index)?;
 
@@ -281,6 +285,7 @@ impl DiskStorage {
         if term > state.hard_state.term {
             (state.hard_state.term, state.hard_state.vote) = (term, 0);
         }
+
         *applied = index;
         Ok(snapshot)
     }

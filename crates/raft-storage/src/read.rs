@@ -36,10 +36,12 @@ impl Storage for DiskStorage {
         if high > self.log().last_index() + 1 {
             return Err(StorageError::Unavailable.into());
         }
+
         // The log counts only payloads, so it reads at least what raft-rs's own count lets through.
         let max_size = max_size.into().unwrap_or(u64::MAX);
         let high = high.min(low.saturating_add(max_size / MIN_ENTRY_SIZE + 1));
         let stored = self.log().entries(low..high, max_size).map_err(translate)?;
+
         let entries: Option<Vec<_>> = stored.into_iter().map(entry::decode).collect();
         let mut entries =
             entries.ok_or_else(|| StorageError::Other("another program wrote an entry".into()))?;

@@ -71,14 +71,17 @@ impl DiskStorage {
             state.conf_at(index)?;
             Ok(EntryId::new(index, self.log().term(index)?))
         };
+
         let _creating = self.creating().lock().unwrap_or_else(PoisonError::into_inner);
         let id = check(&self.state())?;
         write_file(self.create_file(id)?, data)?;
+
         let mut state = self.state();
         check(&state)?; // a snapshot of the leader may have come meanwhile
         let metadata = state.metadata.with_snapshot(id);
         self.write_metadata(&mut state, metadata, Batch::default())?;
         state.request = None;
+
         self.sync(state)?;
         self.files().purge(index)?;
         Ok(())
@@ -105,6 +108,7 @@ impl DiskStorage {
         let committed = state.committed().max(base);
         let is_in_log = self.log().term(index).is_ok_and(|held| held == term);
         let is_stored = state.metadata.snapshot == Some(EntryId::new(index, term));
+
         // A loop that was written for `MemStorage` may apply a snapshot at every start: its newest, or one without
         // data that names the first members. The entries after it may be committed without the storage knowing.
         let lowest = if !is_in_log {
@@ -131,21 +135,26 @@ impl DiskStorage {
     ) -> Result<(), Error> {
         let head = snapshot.get_metadata();
         let (id, conf) = (EntryId::new(head.index, head.term), head.get_conf_state());
+
         // If this call fails, a later one must not commit the entries that it was to replace (R1).
         let deferred_commit = std::mem::take(&mut self.state().deferred_commit);
         self.check_install(&self.state(), snapshot, origin)?;
+
         let mut file = self.create_file(id)?;
         file.hurry(); // the ready loop waits
         write_file(file, &snapshot.data)?;
+
         let mut state = self.state();
         let stored = (state.hard_state.term, state.hard_state.vote);
         let is_newer = |it: &&HardState| it.term > stored.0 || it.term == stored.0 && it.vote != 0;
         let (term, vote) = hard_state.filter(is_newer).map_or(stored, |it| (it.term, it.vote));
         let (term, vote) = if id.term > term { (id.term, 0) } else { (term, vote) };
+
         let confs = [(id.index, conf.clone())].into();
         let metadata = Metadata { confs, ..state.metadata.with_snapshot(id) };
         let batch = Batch::install(SnapshotMark::new(id.index, id.term, ""));
         let batch = batch.with_hard_state(wal::HardState::new(term, vote, id.index));
+
         self.write_metadata(&mut state, metadata, batch)?;
         (state.changes, state.conf, state.request) = (Default::default(), conf.clone(), None);
         state.deferred_commit = deferred_commit;
@@ -180,6 +189,7 @@ impl DiskStorage {
             return Ok(());
         }
         self.check_within(applied)?;
+
         let mut metadata = state.metadata.clone();
         metadata.snapshot = metadata.snapshot.filter(|id| id.index >= applied);
         metadata.confs = metadata.confs.split_off(&applied);
@@ -191,6 +201,7 @@ impl DiskStorage {
         if state.metadata.confs.range(..=applied).next().is_some() {
             metadata.confs.insert(applied, conf);
         }
+
         let mark = SnapshotMark::new(applied, self.log().term(applied)?, "");
         self.write_metadata(&mut state, metadata, Batch::compact(mark))?;
         state.changes = state.changes.split_off(&(applied + 1));
@@ -211,6 +222,7 @@ impl DiskStorage {
         let id = state.metadata.snapshot.filter(|id| id.index >= request_index);
         let stored = id.and_then(|id| Some((id, state.conf_at(id.index).ok()?)));
         drop(state);
+
         // raft-rs ignores a snapshot that does not name its receiver, such as one from before that was added.
         let helps = |conf: &ConfState| {
             to == 0
@@ -226,6 +238,7 @@ impl DiskStorage {
                 ),
             }
         }
+
         let mut state = self.state();
         let request = state.request.get_or_insert_default();
         (request.index, request.unnoticed) = (request_index, request.unnoticed + 1);
@@ -247,6 +260,7 @@ impl DiskStorage {
     pub(crate) fn read_snapshot(&self, id: EntryId, conf: ConfState) -> Result<Snapshot, Error> {
         let mut data = Vec::new();
         self.files().open_file(id.index, id.term)?.read_to_end(&mut data).map_err(Error::Io)?;
+
         let mut snapshot = Snapshot { data: entry::convert(data), ..Snapshot::default() };
         let head = snapshot.mut_metadata();
         (head.index, head.term) = (id.index, id.term);

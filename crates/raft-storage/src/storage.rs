@@ -123,6 +123,7 @@ impl DiskStorage {
         {
             return Ok(());
         }
+
         let (conf, hard_state) = (members.into(), wal::HardState::new(1, 0, 1));
         let metadata =
             Metadata { empty_at: 1, confs: [(1, conf.clone())].into(), ..state.metadata.clone() };
@@ -154,6 +155,7 @@ impl DiskStorage {
                 return Err(Error::EntriesTaken);
             }
         }
+
         if has_snapshot {
             self.install(ready.snapshot(), ready.hs(), Origin::Ready)?;
         }
@@ -177,11 +179,13 @@ impl DiskStorage {
         let records: Vec<_> = entries.iter().map(entry::encode).collect();
         let mut state = self.state();
         let before = state.hard_state;
+
         // If this call fails, a later one must not commit the entries that it was to replace (R1).
         let commit = std::mem::take(&mut state.deferred_commit);
         let has_new_term = hard_state.is_some_and(|it| it.term > before.term);
         let mut rest = self.without_repeated(&records, state.committed(), has_new_term)?;
         let last = rest.last().map_or_else(|| self.log().last_index(), |last| last.index);
+
         let wanted = match hard_state {
             Some(it) if it.commit > last => {
                 return Err(Error::BeyondLog { index: it.commit, last });
@@ -202,6 +206,7 @@ impl DiskStorage {
             None => (before.commit < commit && commit <= last)
                 .then_some(wal::HardState { commit, ..before }),
         };
+
         loop {
             let batch;
             (batch, rest) = rest.split_at(entry::batch_len(self.log(), rest));
@@ -222,6 +227,7 @@ impl DiskStorage {
                 break;
             }
         }
+
         let has_voted =
             (before.term, before.vote) != (state.hard_state.term, state.hard_state.vote);
         if has_voted || !records.is_empty() { self.sync(state) } else { Ok(()) }
@@ -240,6 +246,7 @@ impl DiskStorage {
         else {
             return Ok(records);
         };
+
         for (at, record) in records.iter().enumerate() {
             let (index, next) = (record.index, first.index + at as u64);
             if index != next {
@@ -256,6 +263,7 @@ impl DiskStorage {
                 };
             }
         }
+
         // The log has all these records. With a new term, that may be because one leader replaced entries and the next
         // leader restored some of them, within one `Ready`. Writing the last record again removes the entries after it.
         let end = &records[records.len() - 1..];
@@ -282,12 +290,14 @@ impl DiskStorage {
     pub fn set_hardstate(&self, hard_state: &HardState) -> Result<(), Error> {
         let (stored, commit) = (self.state().hard_state, hard_state.commit);
         let last = self.log().last_index();
+
         // No leader of this term replaces a log that ends in this term, and entries beyond the stored term are those of
         // this `Ready`. Any other log may still yield to it (R1).
         let stays = |term| term == hard_state.term || term > stored.term;
         if commit <= stored.commit || commit <= last && self.log().term(last).is_ok_and(stays) {
             return self.save(&[], Some(hard_state));
         }
+
         self.save(&[], Some(&HardState { commit: stored.commit, ..hard_state.clone() }))?;
         self.state().deferred_commit = commit;
         Ok(())
@@ -322,6 +332,7 @@ impl DiskStorage {
         // Without a stored configuration, no conf change was compacted, so the first members hold at the beginning.
         let index = if confs.is_empty() { index.max(self.base()) } else { index };
         let is_first = index == self.base() && (state.changes.is_empty() || confs.is_empty());
+
         if !is_first && !state.changes.contains(&index) {
             // A loop may name its first members at every start, or apply entries that a snapshot has replaced since.
             let is_repeated = index < self.base() || confs.get(&index) == Some(conf);
@@ -331,6 +342,7 @@ impl DiskStorage {
         if !is_first && confs.is_empty() && !state.changes.contains(&1) {
             return Err(Error::NoInitialConfState { index });
         }
+
         if confs.get(&index) != Some(conf) {
             let mut metadata = state.metadata.clone();
             metadata.confs.insert(index, conf.clone());
