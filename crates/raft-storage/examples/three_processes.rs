@@ -22,13 +22,13 @@ use std::{env, thread};
 use bytes::Bytes;
 use oarlock_membership::{
     self as membership, Change, ChangeEntry, Cluster, Configuration, EntryKind, EntryView,
+    StandalonePlan, Survivor, UncommittedTail, record, rescued_cluster_id,
 };
-use oarlock_membership::{StandalonePlan, Survivor, UncommittedTail, record, rescued_cluster_id};
 use oarlock_raft_storage::DiskStorage;
 use oarlock_transport::{
-    Envelope, FrameFault, Handler, Identity, Lane, PeerInfo, Refusal, SnapshotEnvelope,
+    Envelope, FrameFault, Handler, Identity, Lane, PeerInfo, Refusal, SnapshotEnvelope, TcpOptions,
+    TcpTransport, Transport,
 };
-use oarlock_transport::{TcpOptions, TcpTransport, Transport};
 use protobuf::{Message as _, ProtobufEnum};
 use raft::eraftpb::{
     ConfChange, ConfChangeV2, ConfState, Entry, EntryType, HardState, Message, MessageType,
@@ -138,8 +138,8 @@ impl Member {
     }
 
     fn restore(&mut self, data: &[u8]) -> Result {
-        let cluster: Vec<u8>;
-        (self.words, cluster) = serde_json::from_slice(data)?;
+        let (words, cluster): (_, Vec<u8>) = serde_json::from_slice(data)?;
+        self.words = words;
         self.cluster = Cluster::decode(&cluster)?;
         Ok(())
     }
@@ -153,28 +153,38 @@ impl Member {
         let storage = self.raw.store().clone();
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
-            ready.take_messages().into_iter().try_for_each(&mut *send)?;
+            for message in ready.take_messages() {
+                send(message)?;
+            }
             storage.persist(&ready)?;
-            ready.take_persisted_messages().into_iter().try_for_each(&mut *send)?;
+            for message in ready.take_persisted_messages() {
+                send(message)?;
+            }
 
             if !ready.snapshot().is_empty() {
                 self.restore(&ready.snapshot().data)?;
             }
             let mut committed = ready.take_committed_entries();
+
             let mut light = self.raw.advance_append(ready);
-            light.commit_index().map_or(Ok(()), |index| storage.set_commit(index))?;
-            light.take_messages().into_iter().try_for_each(&mut *send)?;
+            if let Some(index) = light.commit_index() {
+                storage.set_commit(index)?;
+            }
+            for message in light.take_messages() {
+                send(message)?;
+            }
             committed.extend(light.take_committed_entries());
-            committed.iter().try_for_each(|entry| self.apply(entry))?;
+
+            for entry in &committed {
+                self.apply(entry)?;
+            }
             self.raw.advance_apply();
         }
 
         let applied = self.raw.raft.raft_log.applied;
         if storage.needs_snapshot(applied) || applied >= storage.first_index()? + 1000 {
-            storage.create_snapshot(
-                applied,
-                &serde_json::to_vec(&(&self.words, self.cluster.encode()))?,
-            )?;
+            let data = serde_json::to_vec(&(&self.words, self.cluster.encode()))?;
+            storage.create_snapshot(applied, &data)?;
             storage.compact(applied + 1)?;
         }
         Ok(())
@@ -182,43 +192,42 @@ impl Member {
 
     fn apply(&mut self, entry: &Entry) -> Result {
         let Some(change) = ChangeEntry::read(&view(entry)?)? else {
-            self.words.extend(
-                Some(String::from_utf8(entry.data.to_vec())?).filter(|word| !word.is_empty()),
-            );
+            let word = String::from_utf8(entry.data.to_vec())?;
+            if !word.is_empty() {
+                self.words.insert(word);
+            }
             return Ok(());
         };
 
         let before = Configuration::from_conf_state(&to_record(&self.conf_state())?)?;
         // Every member refuses the same changes, such as a second addition of one id. raft-rs does not get those.
-        if self.cluster.apply_plain_entry(&before, &change).is_ok() {
-            match entry.entry_type {
-                EntryType::EntryConfChange => {
-                    self.raw.apply_conf_change(&ConfChange::parse_from_bytes(&entry.data)?)
-                }
-                _ => self.raw.apply_conf_change(&ConfChangeV2::parse_from_bytes(&entry.data)?),
-            }?;
+        let verdict = self.cluster.apply_plain_entry(&before, &change);
+        if verdict.is_ok() {
+            if entry.entry_type == EntryType::EntryConfChange {
+                self.raw.apply_conf_change(&ConfChange::parse_from_bytes(&entry.data)?)?;
+            } else {
+                self.raw.apply_conf_change(&ConfChangeV2::parse_from_bytes(&entry.data)?)?;
+            }
         }
         Ok(self.raw.store().set_conf_state(entry.index, &self.conf_state())?)
     }
 
     /// Makes this member a cluster of its own, which the next start finds in the log. The others must never return.
     fn force_standalone(self, own: &membership::Member) -> Result {
-        let (storage, applied) = (self.raw.store(), self.raw.raft.raft_log.applied);
-        let tail = storage.entries(
-            applied + 1,
-            storage.last_index()? + 1,
-            None,
-            GetEntriesContext::empty(false),
-        )?;
+        let storage = self.raw.store();
+        let applied = self.raw.raft.raft_log.applied;
+        let end = storage.last_index()? + 1;
+        let tail = storage.entries(applied + 1, end, None, GetEntriesContext::empty(false))?;
 
         let HardState { term, vote, commit, .. } = self.raw.raft.hard_state();
-        let (conf, state) =
-            (to_record(&self.conf_state())?, membership::HardState::new(term, vote, commit));
-        let survivor = Survivor::new(own, CLUSTER, &conf, state);
-        let survivor =
-            survivor.with_snapshot(applied, storage.term(applied)?).with_cluster(&self.cluster);
-        let (tail, epoch) =
-            (tail.iter().map(view).collect::<Result<Vec<_>>>()?, self.cluster.epoch() + 1);
+        let state = membership::HardState::new(term, vote, commit);
+        let conf = to_record(&self.conf_state())?;
+        let survivor = Survivor::new(own, CLUSTER, &conf, state)
+            .with_snapshot(applied, storage.term(applied)?)
+            .with_cluster(&self.cluster);
+
+        let tail = tail.iter().map(view).collect::<Result<Vec<_>>>()?;
+        let epoch = self.cluster.epoch() + 1;
         let plan = StandalonePlan::of_plain_entries(
             &survivor,
             tail,
@@ -235,21 +244,18 @@ impl Member {
             ..Entry::default()
         });
         let membership::HardState { term, vote, commit } = plan.hard_state;
-        Ok(storage.save(
-            &Vec::from_iter(entries),
-            Some(&HardState { term, vote, commit, ..HardState::default() }),
-        )?)
+        let hard_state = HardState { term, vote, commit, ..HardState::default() };
+        Ok(storage.save(&Vec::from_iter(entries), Some(&hard_state))?)
     }
 
     /// Runs the member until its standard input ends. It answers each command with its state.
     fn serve(mut self, urls: &[String]) -> Result {
         let (events, inbox) = mpsc::sync_channel(1024);
+        let id = self.raw.raft.id;
+        let epoch = self.cluster.epoch();
         // After a forced restart the cluster has another id, so that former members are refused.
-        let (id, epoch) = (self.raw.raft.id, self.cluster.epoch());
-        let identity = Identity::new(
-            id,
-            if epoch == 0 { CLUSTER } else { rescued_cluster_id(CLUSTER, epoch) },
-        );
+        let cluster_id = if epoch == 0 { CLUSTER } else { rescued_cluster_id(CLUSTER, epoch) };
+        let identity = Identity::new(id, cluster_id);
         let transport =
             TcpTransport::bind_urls(identity, &described(id, urls).peer_urls, TcpOptions::new())?;
         transport.start(Arc::new(Inbox(events.clone())))?;
@@ -260,10 +266,14 @@ impl Member {
             lines.chain([Event::End]).try_for_each(|event| commands.send(event).map_err(drop))
         });
 
-        let (mut peers, mut next_tick) = (BTreeSet::from([id]), Instant::now());
+        let mut peers = BTreeSet::from([id]);
+        let mut next_tick = Instant::now();
         loop {
-            for peer in self.cluster.members().filter(|member| peers.insert(member.id)) {
-                transport.add_peer(peer.id, &peer.peer_urls)?;
+            for peer in self.cluster.members() {
+                let is_new = peers.insert(peer.id);
+                if is_new {
+                    transport.add_peer(peer.id, &peer.peer_urls)?;
+                }
             }
 
             // raft-rs refuses messages of strangers, and proposals without a leader. Their senders try again.
@@ -271,23 +281,7 @@ impl Member {
                 Ok(Event::Message(message)) => drop(self.raw.step(message)),
                 Ok(Event::Unreachable(peer)) => self.raw.report_unreachable(peer),
                 Ok(Event::SnapshotSent(peer, status)) => self.raw.report_snapshot(peer, status),
-                Ok(Event::Command(line)) => {
-                    match line.split_once(' ') {
-                        Some(("put", word)) => drop(self.raw.propose(Vec::new(), word.into())),
-                        Some(("add", id)) => {
-                            let (_, data) =
-                                ChangeEntry::new(Change::AddVoter(described(id.parse()?, urls)))
-                                    .encode();
-                            let _ = self.raw.propose_conf_change(
-                                Vec::new(),
-                                ConfChange::parse_from_bytes(&data)?,
-                            );
-                        }
-                        _ => {}
-                    }
-                    let voters = Vec::from_iter(self.cluster.voters().map(|member| member.id));
-                    println!("{voters:?} {}", Vec::from_iter(self.words.iter().cloned()).join(" "));
-                }
+                Ok(Event::Command(line)) => self.command(&line, urls)?,
                 Ok(Event::End) => return Ok(()),
                 Err(_) => {}
             }
@@ -299,12 +293,32 @@ impl Member {
             self.drive(&mut |message| send(&transport, &events, &message))?;
         }
     }
+
+    /// Proposes what `line` asks for, and prints the voters and the words as they are now.
+    fn command(&mut self, line: &str, urls: &[String]) -> Result {
+        match line.split_once(' ') {
+            Some(("put", word)) => drop(self.raw.propose(Vec::new(), word.into())),
+            Some(("add", id)) => {
+                let change = Change::AddVoter(described(id.parse()?, urls));
+                let (_, data) = ChangeEntry::new(change).encode();
+                let change = ConfChange::parse_from_bytes(&data)?;
+                let _ = self.raw.propose_conf_change(Vec::new(), change);
+            }
+            _ => {}
+        }
+
+        let voters = Vec::from_iter(self.cluster.voters().map(|member| member.id));
+        println!("{voters:?} {}", Vec::from_iter(self.words.iter().cloned()).join(" "));
+        Ok(())
+    }
 }
 
 fn send(transport: &TcpTransport, events: &mpsc::SyncSender<Event>, message: &Message) -> Result {
-    let (to, bytes, events) = (message.to, message.write_to_bytes()?, events.clone());
+    let to = message.to;
+    let bytes = message.write_to_bytes()?;
     match message.msg_type {
         MessageType::MsgSnapshot => {
+            let events = events.clone();
             let done = move |result: std::result::Result<_, _>| {
                 let status =
                     if result.is_ok() { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
@@ -343,8 +357,8 @@ impl Process {
         let (Some(input), Some(output)) = (&mut self.0.stdin, &mut self.0.stdout) else {
             return Err("no pipes".into());
         };
-        let (mut answers, deadline) =
-            (BufReader::new(output).lines(), Instant::now() + Duration::from_secs(60));
+        let mut answers = BufReader::new(output).lines();
+        let deadline = Instant::now() + Duration::from_secs(60);
 
         while Instant::now() < deadline {
             writeln!(input, "{command}")?;
@@ -366,11 +380,12 @@ impl Drop for Process {
 
 fn main() -> Result {
     if let [_, mode, dir, id, urls @ ..] = &Vec::from_iter(env::args())[..] {
-        let open = || Member::open(&Path::new(dir).join(id), id.parse()?, urls, mode == "new");
+        let dir = Path::new(dir).join(id);
+        let id = id.parse()?;
         if mode == "force" {
-            open()?.force_standalone(&described(id.parse()?, urls))?;
+            Member::open(&dir, id, urls, false)?.force_standalone(&described(id, urls))?;
         }
-        return open()?.serve(urls);
+        return Member::open(&dir, id, urls, mode == "new")?.serve(urls);
     }
 
     // These ports lie below those that the system gives to outgoing connections.
@@ -384,14 +399,17 @@ fn main() -> Result {
         Ok(Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?))
     };
 
-    let (mut one, two) = (start("new", 1)?, start("new", 2)?);
+    let mut one = start("new", 1)?;
+    let two = start("new", 2)?;
     one.until("put bow", "[1, 2] bow")?;
     let mut three = start("new", 3)?;
     one.until("add 3", "[1, 2, 3] bow")?;
     three.until("put keel", "[1, 2, 3] bow keel")?; // the snapshot has brought the first word and the members
 
     drop((one, two, three));
-    let (one, mut two, mut three) = (start("serve", 1)?, start("serve", 2)?, start("serve", 3)?);
+    let one = start("serve", 1)?;
+    let mut two = start("serve", 2)?;
+    let mut three = start("serve", 3)?;
     two.until("put oar", "[1, 2, 3] bow keel oar")?;
     three.until("show", "[1, 2, 3] bow keel oar")?;
 

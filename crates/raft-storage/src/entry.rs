@@ -20,12 +20,15 @@ pub(crate) fn batch_len(log: &wal::Wal, records: &[wal::Entry]) -> usize {
         return records.len();
     }
 
-    let (limit, mut bytes) = (log.batch_limit(), 0);
-    let fits = |record: &&wal::Entry| {
+    let limit = log.batch_limit();
+    let mut bytes = 0;
+    for (count, record) in records.iter().enumerate() {
         bytes += record.data.len() as u64 + OVERHEAD;
-        bytes <= limit
-    };
-    records.iter().take_while(fits).count().max(1)
+        if bytes > limit {
+            return count.max(1);
+        }
+    }
+    records.len()
 }
 
 /// Converts bytes from or to those of either codec.
@@ -106,12 +109,15 @@ pub(crate) fn decode(stored: wal::Entry) -> Option<Entry> {
     let mut data = &data[..];
     if kind & HAS_CONTEXT != 0 {
         let (rest, len) = data.split_last_chunk()?;
-        let context;
-        (data, context) = rest.split_at(rest.len().checked_sub(u32::from_le_bytes(*len) as usize)?);
+        let data_len = rest.len().checked_sub(u32::from_le_bytes(*len) as usize)?;
+        let context = &rest[data_len..];
+        data = &rest[..data_len];
         entry.context = convert(context.to_vec());
     }
 
-    (entry.index, entry.term, entry.sync_log) = (index, term, kind & SYNC_LOG != 0);
+    entry.index = index;
+    entry.term = term;
+    entry.sync_log = kind & SYNC_LOG != 0;
     entry.data = convert(data.to_vec());
     Some(entry)
 }

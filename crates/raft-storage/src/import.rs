@@ -77,9 +77,11 @@ impl Options {
         let _maintainer = self.has_maintainer.then(|| Maintainer::spawn(&log)).transpose()?;
         begin(&log, dir, plan.base)?;
         let changes = copy_entries(source, &log, plan.outline.last)?;
-        check_types(config.applied.max(plan.snapshot.map_or(0, |it| id_of(it).index)), &changes)?;
-        let confs =
-            plan.confs(&changes, &source.initial_state().map_err(unreadable)?.conf_state)?;
+
+        let covered = plan.snapshot.map_or(0, |snapshot| id_of(snapshot).index);
+        check_types(config.applied.max(covered), &changes)?;
+        let stored = source.initial_state().map_err(unreadable)?.conf_state;
+        let confs = plan.confs(&changes, &stored)?;
 
         let files = self.snapshots.clone().open(dir.join("snap"))?;
         if let Some(snapshot) = plan.snapshot {
@@ -156,11 +158,8 @@ impl<'a> Plan<'a> {
         }
 
         let base = base_of(source, outline.first, covered, reached)?;
-        let term_at = |index| {
-            if index == base.index { Ok(base.term) } else { source.term(index).map_err(unreadable) }
-        };
         // A program may write entry 1 itself. Any later one is of a leader, whose term is stored before it commits.
-        if outline.last > 1 && outline.hard_state.term < term_at(commit)?.max(1) {
+        if outline.last > 1 && outline.hard_state.term < term_at(source, base, commit)?.max(1) {
             return Err(Error::Source(
                 "its term is older than its entries; check where it reads the hard state from. If that is lost, \
                  remove the member, and add it under a new id"
@@ -169,39 +168,14 @@ impl<'a> Plan<'a> {
         }
 
         let snapshot = snapshot.filter(|_| covered.index >= base.index.max(1));
-        let continues_applied = applied >= base.index.max(1);
         if let Some(snapshot) = snapshot {
-            if term_at(covered.index)? != covered.term {
+            if term_at(source, base, covered.index)? != covered.term {
                 return Err(Error::SourceBehind { index: covered.index });
             }
-            if snapshot.get_metadata().get_conf_state().voters.is_empty() {
-                return Err(Error::Source(
-                    "the snapshot names no voters; set its ConfState".into(),
-                ));
-            }
-            // Only the state with which the log begins may be empty. `MemStorage` invents one at the commit index.
-            let may_be_invented = base.index >= outline.hard_state.commit;
-            let may_be_empty =
-                covered.index == 1 || covered == base && !continues_applied && !may_be_invented;
-            if snapshot.data.is_empty() && !may_be_empty {
-                let advice = if applied >= base.index {
-                    "None".into()
-                } else if may_be_invented {
-                    "one with your state, or, if that is empty, this one once the member has committed a later entry"
-                        .into()
-                } else {
-                    format!(
-                        "one with your state, or one at index {} if that was empty there",
-                        base.index
-                    )
-                };
-                return Err(Error::Source(format!(
-                    "the snapshot has no data, and would empty a member's state; pass {advice}"
-                )));
-            }
+            check_snapshot(snapshot, base, applied, outline.hard_state.commit)?;
         }
 
-        if members.voters.is_empty() && continues_applied {
+        if members.voters.is_empty() && continues_applied(base, applied) {
             return Err(Error::Source(format!(
                 "no voters are given; name those at index {applied}"
             )));
@@ -251,6 +225,48 @@ impl<'a> Plan<'a> {
     }
 }
 
+/// The term of the source's entry `index`. The source may have forgotten that of `base`.
+fn term_at(source: &impl Storage, base: EntryId, index: u64) -> Result<u64, Error> {
+    if index == base.index { Ok(base.term) } else { source.term(index).map_err(unreadable) }
+}
+
+/// Whether the state machine has applied something, and a log that begins after `base` continues from there.
+fn continues_applied(base: EntryId, applied: u64) -> bool {
+    applied >= base.index.max(1)
+}
+
+/// Refuses a snapshot that names no voters, or that would empty a member's state. `commit` is the source's own.
+fn check_snapshot(
+    snapshot: &Snapshot,
+    base: EntryId,
+    applied: u64,
+    commit: u64,
+) -> Result<(), Error> {
+    if snapshot.get_metadata().get_conf_state().voters.is_empty() {
+        return Err(Error::Source("the snapshot names no voters; set its ConfState".into()));
+    }
+
+    // Only the state with which the log begins may be empty. `MemStorage` invents one at the commit index.
+    let covered = id_of(snapshot);
+    let may_be_invented = base.index >= commit;
+    let is_first_state = covered == base && !continues_applied(base, applied) && !may_be_invented;
+    let may_be_empty = covered.index == 1 || is_first_state;
+    if !snapshot.data.is_empty() || may_be_empty {
+        return Ok(());
+    }
+
+    let advice = if applied >= base.index {
+        "None".into()
+    } else if may_be_invented {
+        "one with your state, or, if that is empty, this one once the member has committed a later entry".into()
+    } else {
+        format!("one with your state, or one at index {} if that was empty there", base.index)
+    };
+    Err(Error::Source(format!(
+        "the snapshot has no data, and would empty a member's state; pass {advice}"
+    )))
+}
+
 /// Refuses a conf change of an unknown type after `reached`, since its effect on the members cannot be checked.
 fn check_types(reached: u64, changes: &Changes) -> Result<(), Error> {
     let known = [AddNode, RemoveNode, AddLearnerNode].map(|kind| kind as i32);
@@ -291,8 +307,8 @@ fn check_not_too_new(
     stored: &ConfState,
     changes: &Changes,
 ) -> Result<(), Error> {
-    let (is_sources_own, is_joint) =
-        (roles(given) == roles(stored), !given.voters_outgoing.is_empty());
+    let is_sources_own = roles(given) == roles(stored);
+    let is_joint = !given.voters_outgoing.is_empty();
     // Many logs begin with changes that add the first voters once more. Such a change leaves the members as they are.
     let mut may_be_bootstrap = applied == 0;
     // While a log only adds and removes single voters, the first change of each tells whether it is a founder.
@@ -311,9 +327,9 @@ fn check_not_too_new(
 
         let ends_joint = steps.is_empty();
         let has_result = !ends_joint && steps.iter().all(|(id, kind)| role(given, id) == *kind);
-        if position == 0 && is_joint != ends_joint
-            || has_result && !may_restore && !may_be_bootstrap
-        {
+        let contradicts_joint = position == 0 && is_joint != ends_joint;
+        let seems_applied = has_result && !may_restore && !may_be_bootstrap;
+        if contradicts_joint || seems_applied {
             return Err(Error::Source(format!(
                 "the given members do not seem to precede its conf change at index {index}; give those at index \
                  {applied}. If these are right, let the member apply that change on the old store. Then import with \
@@ -394,7 +410,10 @@ fn begin(log: &Wal, dir: &Path, base: EntryId) -> Result<(), Error> {
 
 /// Appends the source's entries up to `last`. Returns the conf changes among them.
 fn copy_entries(source: &impl Storage, log: &Wal, last: u64) -> Result<Changes, Error> {
-    let (mut changes, mut count, mut largest, mut unsynced) = (Changes::new(), 1, 1, 0);
+    let mut changes = Changes::new();
+    let mut count = 1;
+    let mut largest = 1;
+    let mut unsynced = 0;
     while log.last_index() < last {
         let low = log.last_index() + 1;
         let high = low.saturating_add(count).min(last.saturating_add(1));
@@ -413,20 +432,13 @@ fn copy_entries(source: &impl Storage, log: &Wal, last: u64) -> Result<Changes, 
             unsynced += record.data.len() as u64;
             records.push(record);
         }
-
         if records.is_empty() {
             return Err(Error::Source(format!(
                 "it has a hole at entry {low}; replace this member"
             )));
         }
 
-        let mut rest = &records[..];
-        while !rest.is_empty() {
-            let batch;
-            (batch, rest) = rest.split_at(entry::batch_len(log, rest));
-            let _ = log.append(&Batch::of(batch))?;
-        }
-
+        append_all(log, &records)?;
         if unsynced >= SYNC_BYTES {
             log.sync()?;
             unsynced = 0;
@@ -434,4 +446,14 @@ fn copy_entries(source: &impl Storage, log: &Wal, last: u64) -> Result<Changes, 
         count = (READ_BYTES / largest).clamp(1, READ_ENTRIES.min(count * 2));
     }
     Ok(changes)
+}
+
+/// Appends `records` in as many batches as the log's limit needs.
+fn append_all(log: &Wal, mut records: &[wal::Entry]) -> Result<(), Error> {
+    while !records.is_empty() {
+        let (batch, rest) = records.split_at(entry::batch_len(log, records));
+        let _ = log.append(&Batch::of(batch))?;
+        records = rest;
+    }
+    Ok(())
 }

@@ -49,7 +49,8 @@ impl Metadata {
         let mut words = words.iter().copied().map(u64::from_le_bytes);
         words.next().filter(|magic| *magic == MAGIC)?;
 
-        let (member, empty_at) = (words.next()?, words.next()?);
+        let member = words.next()?;
+        let empty_at = words.next()?;
         let snapshot = Some(EntryId::new(words.next()?, words.next()?)).filter(|id| id.index > 0);
 
         let mut confs = BTreeMap::new();

@@ -132,8 +132,10 @@ impl Options {
         let log = self.log.open(log_dir)?;
         if log.metadata() != IMPORTING {
             let has_members = !own_metadata(&log, dir, member)?.confs.is_empty();
-            if has_members || log.last_index() > 0 || log.hard_state() != wal::HardState::default()
-            {
+            let is_used = has_members
+                || log.last_index() > 0
+                || log.hard_state() != wal::HardState::default();
+            if is_used {
                 return Err(Error::LogExists { dir: dir.into() });
             }
         }
@@ -178,7 +180,9 @@ fn conf_changes(log: &wal::Wal) -> Result<BTreeSet<u64>, Error> {
     let mut indexes = BTreeSet::new();
     let first = log.snapshot().map_or(0, |mark| mark.index) + 1;
     let _ = log.without_maps().visit(first..log.last_index() + 1, |entry| {
-        indexes.extend(entry::is_conf_change(entry.kind).then_some(entry.index));
+        if entry::is_conf_change(entry.kind) {
+            indexes.insert(entry.index);
+        }
         ControlFlow::<()>::Continue(())
     })?;
     Ok(indexes)
@@ -253,13 +257,15 @@ impl DiskStorage {
     /// Sets the state that raft-rs starts with. Raises `applied` to the log's beginning, with a snapshot if need be.
     fn resume_at(&self, applied: &mut u64) -> Result<Option<Snapshot>, Error> {
         let mut state = self.state();
-        let (base, last) = (self.base(), self.log().last_index());
+        let base = self.base();
+        let last = self.log().last_index();
         let mut index = state.metadata.empty_at.max(*applied);
         let mut snapshot = None;
 
         // An imported log may begin before the first index whose members are known.
         let has_later_snapshot = state.metadata.snapshot.is_some_and(|id| id.index > index);
-        if index < base || has_later_snapshot && state.precedes_known_members(index) {
+        let lacks_members = has_later_snapshot && state.precedes_known_members(index);
+        if index < base || lacks_members {
             let id = state
                 .metadata
                 .snapshot
@@ -283,7 +289,8 @@ impl DiskStorage {
         // A crash may have come between the entries of a new term and its hard state. No vote of that term was sent.
         let term = self.log().term(last)?;
         if term > state.hard_state.term {
-            (state.hard_state.term, state.hard_state.vote) = (term, 0);
+            state.hard_state.term = term;
+            state.hard_state.vote = 0;
         }
 
         *applied = index;

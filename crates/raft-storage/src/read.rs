@@ -15,8 +15,9 @@ impl Storage for DiskStorage {
         let state = self.state();
         let wal::HardState { term, vote, commit } = state.hard_state;
         let mut hard_state = HardState::default();
-        (hard_state.term, hard_state.vote, hard_state.commit) =
-            (term, vote, commit.max(state.deferred_commit));
+        hard_state.set_term(term);
+        hard_state.set_vote(vote);
+        hard_state.set_commit(commit.max(state.deferred_commit));
         Ok(RaftState::new(hard_state, state.conf.clone()))
     }
 
@@ -29,8 +30,11 @@ impl Storage for DiskStorage {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
+        if low <= self.base() {
+            return Err(StorageError::Compacted.into());
+        }
         // raft-rs allows an asynchronous read only for a message to a follower, and sends a snapshot if that fails.
-        if low <= self.base() || low == 1 && context.can_async() && self.joiners_need_snapshot() {
+        if low == 1 && context.can_async() && self.joiners_need_snapshot() {
             return Err(StorageError::Compacted.into());
         }
         if high > self.log().last_index() + 1 {

@@ -40,6 +40,25 @@ pub(crate) fn write_file(mut file: SnapshotWriter, data: &[u8]) -> Result<(), Er
     Ok(())
 }
 
+/// The term and vote to store with a snapshot of `snapshot_term`, given those of the hard state that came with it.
+fn term_and_vote(
+    stored: wal::HardState,
+    given: Option<&HardState>,
+    snapshot_term: u64,
+) -> (u64, u64) {
+    let (term, vote) = match given {
+        Some(given) if given.term > stored.term => (given.term, given.vote),
+        Some(given) if given.term == stored.term && given.vote != 0 => (given.term, given.vote),
+        _ => (stored.term, stored.vote),
+    };
+    if snapshot_term > term { (snapshot_term, 0) } else { (term, vote) }
+}
+
+/// Whether `conf` names the member `id` as a voter, a learner or an outgoing voter.
+fn names(conf: &ConfState, id: u64) -> bool {
+    [&conf.voters, &conf.learners, &conf.voters_outgoing].iter().any(|ids| ids.contains(&id))
+}
+
 impl DiskStorage {
     /// Whether a follower waits for a snapshot, and one at the index `applied` would help. Ask after each `Ready` or
     /// tick, and then call [`create_snapshot`](Self::create_snapshot). If nobody asks, a warning is logged. It is
@@ -47,10 +66,10 @@ impl DiskStorage {
     #[must_use]
     pub fn needs_snapshot(&self, applied: u64) -> bool {
         let is_creating = matches!(self.creating().try_lock(), Err(TryLockError::WouldBlock));
-        self.state().request.as_mut().is_some_and(|request| {
-            request.unnoticed = 0;
-            request.index <= applied && !is_creating
-        })
+        let mut state = self.state();
+        let Some(request) = &mut state.request else { return false };
+        request.unnoticed = 0;
+        request.index <= applied && !is_creating
     }
 
     /// Stores `data`, your state machine after the entry `index`, durably. It replaces the previous snapshot, goes to
@@ -62,22 +81,12 @@ impl DiskStorage {
     /// [`Error::SnapshotOutOfDate`], [`Error::BeyondLog`], [`Error::ConfStateMissing`]; [`Error::Snapshot`],
     /// [`Error::Io`] and [`Error::Log`] if the disk is full or fails.
     pub fn create_snapshot(&self, index: u64, data: &[u8]) -> Result<(), Error> {
-        let check = |state: &State| {
-            let lowest = state.metadata.snapshot.map_or(self.base(), |id| id.index).max(1);
-            if index < lowest {
-                return Err(Error::SnapshotOutOfDate { index, lowest });
-            }
-            self.check_within(index)?;
-            state.conf_at(index)?;
-            Ok(EntryId::new(index, self.log().term(index)?))
-        };
-
         let _creating = self.creating().lock().unwrap_or_else(PoisonError::into_inner);
-        let id = check(&self.state())?;
+        let id = self.check_creation(&self.state(), index)?;
         write_file(self.create_file(id)?, data)?;
 
         let mut state = self.state();
-        check(&state)?; // a snapshot of the leader may have come meanwhile
+        self.check_creation(&state, index)?; // a snapshot of the leader may have come meanwhile
         let metadata = state.metadata.with_snapshot(id);
         self.write_metadata(&mut state, metadata, Batch::default())?;
         state.request = None;
@@ -85,6 +94,17 @@ impl DiskStorage {
         self.sync(state)?;
         self.files().purge(index)?;
         Ok(())
+    }
+
+    /// Checks that a snapshot at `index` may be created, and returns its last entry.
+    fn check_creation(&self, state: &State, index: u64) -> Result<EntryId, Error> {
+        let lowest = state.metadata.snapshot.map_or(self.base(), |id| id.index).max(1);
+        if index < lowest {
+            return Err(Error::SnapshotOutOfDate { index, lowest });
+        }
+        self.check_within(index)?;
+        state.conf_at(index)?;
+        Ok(EntryId::new(index, self.log().term(index)?))
     }
 
     /// `MemStorageCore::apply_snapshot`, durably: the snapshot replaces the whole log and the configuration.
@@ -103,8 +123,10 @@ impl DiskStorage {
         snapshot: &Snapshot,
         origin: Origin,
     ) -> Result<(), Error> {
-        let (index, term) = (snapshot.get_metadata().index, snapshot.get_metadata().term);
-        let (base, last) = (self.base(), self.log().last_index());
+        let index = snapshot.get_metadata().index;
+        let term = snapshot.get_metadata().term;
+        let base = self.base();
+        let last = self.log().last_index();
         let committed = state.committed().max(base);
         let is_in_log = self.log().term(index).is_ok_and(|held| held == term);
         let is_stored = state.metadata.snapshot == Some(EntryId::new(index, term));
@@ -134,7 +156,8 @@ impl DiskStorage {
         origin: Origin,
     ) -> Result<(), Error> {
         let head = snapshot.get_metadata();
-        let (id, conf) = (EntryId::new(head.index, head.term), head.get_conf_state());
+        let id = EntryId::new(head.index, head.term);
+        let conf = head.get_conf_state();
 
         // If this call fails, a later one must not commit the entries that it was to replace (R1).
         let deferred_commit = std::mem::take(&mut self.state().deferred_commit);
@@ -145,18 +168,16 @@ impl DiskStorage {
         write_file(file, &snapshot.data)?;
 
         let mut state = self.state();
-        let stored = (state.hard_state.term, state.hard_state.vote);
-        let is_newer = |it: &&HardState| it.term > stored.0 || it.term == stored.0 && it.vote != 0;
-        let (term, vote) = hard_state.filter(is_newer).map_or(stored, |it| (it.term, it.vote));
-        let (term, vote) = if id.term > term { (id.term, 0) } else { (term, vote) };
-
+        let (term, vote) = term_and_vote(state.hard_state, hard_state, id.term);
         let confs = [(id.index, conf.clone())].into();
         let metadata = Metadata { confs, ..state.metadata.with_snapshot(id) };
         let batch = Batch::install(SnapshotMark::new(id.index, id.term, ""));
         let batch = batch.with_hard_state(wal::HardState::new(term, vote, id.index));
-
         self.write_metadata(&mut state, metadata, batch)?;
-        (state.changes, state.conf, state.request) = (Default::default(), conf.clone(), None);
+
+        state.changes.clear();
+        state.conf = conf.clone();
+        state.request = None;
         state.deferred_commit = deferred_commit;
         self.sync(state)?;
         self.free(id.index)
@@ -224,13 +245,7 @@ impl DiskStorage {
         drop(state);
 
         // raft-rs ignores a snapshot that does not name its receiver, such as one from before that was added.
-        let helps = |conf: &ConfState| {
-            to == 0
-                || [&conf.voters, &conf.learners, &conf.voters_outgoing]
-                    .iter()
-                    .any(|ids| ids.contains(&to))
-        };
-        if let Some((id, conf)) = stored.filter(|(_, conf)| helps(conf)) {
+        if let Some((id, conf)) = stored.filter(|(_, conf)| to == 0 || names(conf, to)) {
             match self.read_snapshot(id, conf) {
                 Ok(snapshot) => return Some(snapshot),
                 Err(error) => log::error!(
@@ -241,7 +256,8 @@ impl DiskStorage {
 
         let mut state = self.state();
         let request = state.request.get_or_insert_default();
-        (request.index, request.unnoticed) = (request_index, request.unnoticed + 1);
+        request.index = request_index;
+        request.unnoticed += 1;
         if request.unnoticed % WARN_EVERY == WARN_AT {
             log::warn!(
                 "member {to} cannot catch up without a snapshot, and there is none for it: call \
@@ -263,7 +279,8 @@ impl DiskStorage {
 
         let mut snapshot = Snapshot { data: entry::convert(data), ..Snapshot::default() };
         let head = snapshot.mut_metadata();
-        (head.index, head.term) = (id.index, id.term);
+        head.index = id.index;
+        head.term = id.term;
         head.set_conf_state(conf);
         Ok(snapshot)
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use oarlock_wal::snapshot::SnapshotStore;
 use oarlock_wal::{self as wal, Batch, Maintainer, SnapshotMark, Wal};
 use raft::Ready;
-use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
+use raft::eraftpb::{ConfState, Entry, HardState, MessageType};
 
 use crate::metadata::Metadata;
 use crate::snapshots::{Origin, Request};
@@ -88,6 +88,17 @@ impl State {
             None => Ok(stored.map(|(_, conf)| conf.clone()).unwrap_or_default()),
         }
     }
+
+    /// Follows a `batch` of entries that was appended, and that has replaced any from its first index on.
+    fn track_changes(&mut self, batch: &[wal::Entry]) {
+        let Some(first) = batch.first() else { return };
+        while self.changes.last().is_some_and(|change| *change >= first.index) {
+            self.changes.pop_last();
+        }
+
+        let changes = batch.iter().filter(|record| entry::is_conf_change(record.kind));
+        self.changes.extend(changes.map(|record| record.index));
+    }
 }
 
 impl DiskStorage {
@@ -124,7 +135,8 @@ impl DiskStorage {
             return Ok(());
         }
 
-        let (conf, hard_state) = (members.into(), wal::HardState::new(1, 0, 1));
+        let conf: ConfState = members.into();
+        let hard_state = wal::HardState::new(1, 0, 1);
         let metadata =
             Metadata { empty_at: 1, confs: [(1, conf.clone())].into(), ..state.metadata.clone() };
         let batch = Batch::install(SnapshotMark::new(1, 1, "")).with_hard_state(hard_state);
@@ -142,24 +154,32 @@ impl DiskStorage {
     pub fn persist(&self, ready: &Ready) -> Result<(), Error> {
         let has_snapshot = !ready.snapshot().is_empty();
         let stored = self.state().hard_state;
-        let (term, vote) = ready.hs().map_or((stored.term, stored.vote), |it| (it.term, it.vote));
-        if !has_snapshot && ready.entries().is_empty() {
-            // Without entries, only a new term or vote needs a sync, and only stored entries are acknowledged.
-            let is_beyond_log = |it: &Message| {
-                let accepts = it.get_msg_type() == MessageType::MsgAppendResponse && !it.reject;
-                accepts && it.term == term && it.index > self.log().last_index()
-            };
-            if ready.must_sync() && (term, vote) == (stored.term, stored.vote)
-                || ready.persisted_messages().iter().any(is_beyond_log)
-            {
-                return Err(Error::EntriesTaken);
-            }
+        if !has_snapshot && ready.entries().is_empty() && self.implies_entries(ready, stored) {
+            return Err(Error::EntriesTaken);
         }
 
         if has_snapshot {
             self.install(ready.snapshot(), ready.hs(), Origin::Ready)?;
         }
         self.save(ready.entries(), ready.hs())
+    }
+
+    /// Whether `ready` must have had entries. Without them, only a new term or vote needs a sync, and only stored
+    /// entries are acknowledged.
+    fn implies_entries(&self, ready: &Ready, stored: wal::HardState) -> bool {
+        let (term, vote) = match ready.hs() {
+            Some(given) => (given.term, given.vote),
+            None => (stored.term, stored.vote),
+        };
+        if ready.must_sync() && term == stored.term && vote == stored.vote {
+            return true;
+        }
+
+        ready.persisted_messages().iter().any(|message| {
+            let accepts =
+                message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject;
+            accepts && message.term == term && message.index > self.log().last_index()
+        })
     }
 
     /// Appends entries, which replace those from their first index on, and then stores the hard state. Both are durable
@@ -181,55 +201,30 @@ impl DiskStorage {
         let before = state.hard_state;
 
         // If this call fails, a later one must not commit the entries that it was to replace (R1).
-        let commit = std::mem::take(&mut state.deferred_commit);
-        let has_new_term = hard_state.is_some_and(|it| it.term > before.term);
+        let deferred_commit = std::mem::take(&mut state.deferred_commit);
+        let has_new_term = hard_state.is_some_and(|given| given.term > before.term);
         let mut rest = self.without_repeated(&records, state.committed(), has_new_term)?;
         let last = rest.last().map_or_else(|| self.log().last_index(), |last| last.index);
-
-        let wanted = match hard_state {
-            Some(it) if it.commit > last => {
-                return Err(Error::BeyondLog { index: it.commit, last });
-            }
-            Some(it) if it.term < before.term => {
-                log::warn!(
-                    "ignored a hard state of term {}: the stored term is {}",
-                    it.term,
-                    before.term
-                );
-                None
-            }
-            Some(it) => {
-                let precedes_vote = it.term == before.term && it.vote == 0;
-                let vote = if precedes_vote { before.vote } else { it.vote };
-                Some(wal::HardState::new(it.term, vote, it.commit.max(before.commit)))
-            }
-            None => (before.commit < commit && commit <= last)
-                .then_some(wal::HardState { commit, ..before }),
-        };
+        let wanted = hard_state_to_write(before, hard_state, deferred_commit, last)?;
 
         loop {
-            let batch;
-            (batch, rest) = rest.split_at(entry::batch_len(self.log(), rest));
+            let (batch, later) = rest.split_at(entry::batch_len(self.log(), rest));
             // Each batch has the hard state, as far as its entries justify the commit index (R1).
             let last = batch.last().map_or(u64::MAX, |last| last.index);
-            let hard_state = wanted.map(|it| wal::HardState { commit: it.commit.min(last), ..it });
+            let hard_state =
+                wanted.map(|wanted| wal::HardState { commit: wanted.commit.min(last), ..wanted });
             let _ = self.log().append(&Batch { hard_state, ..Batch::of(batch) })?;
+
             state.hard_state = hard_state.unwrap_or(state.hard_state);
-            if let Some(first) = batch.first() {
-                while state.changes.last().is_some_and(|change| *change >= first.index) {
-                    state.changes.pop_last();
-                }
-                state.changes.extend(
-                    batch.iter().filter(|it| entry::is_conf_change(it.kind)).map(|it| it.index),
-                );
-            }
-            if rest.is_empty() {
+            state.track_changes(batch);
+            if later.is_empty() {
                 break;
             }
+            rest = later;
         }
 
         let has_voted =
-            (before.term, before.vote) != (state.hard_state.term, state.hard_state.vote);
+            before.term != state.hard_state.term || before.vote != state.hard_state.vote;
         if has_voted || !records.is_empty() { self.sync(state) } else { Ok(()) }
     }
 
@@ -241,27 +236,28 @@ impl DiskStorage {
         has_new_term: bool,
     ) -> Result<&'a [wal::Entry], Error> {
         let last = self.log().last_index();
-        let Some(first) =
-            records.first().filter(|first| first.index <= last && first.index > self.base())
-        else {
+        let Some(first) = records.first() else { return Ok(records) };
+        if first.index > last || first.index <= self.base() {
             return Ok(records);
-        };
+        }
 
         for (at, record) in records.iter().enumerate() {
-            let (index, next) = (record.index, first.index + at as u64);
+            let index = record.index;
+            let next = first.index + at as u64;
             if index != next {
                 return Err(wal::Error::Gap { index, lowest: next, next }.into());
             }
-            if index > last
-                || self.log().term(index)? != record.term
-                || self.log().entry(index)? != *record
-            {
-                return if index <= committed {
-                    Err(Error::Committed { index })
-                } else {
-                    Ok(&records[at..])
-                };
+
+            let is_stored = index <= last
+                && self.log().term(index)? == record.term
+                && self.log().entry(index)? == *record;
+            if is_stored {
+                continue;
             }
+            if index <= committed {
+                return Err(Error::Committed { index });
+            }
+            return Ok(&records[at..]);
         }
 
         // The log has all these records. With a new term, that may be because one leader replaced entries and the next
@@ -288,13 +284,21 @@ impl DiskStorage {
     /// # Errors
     /// [`Error::Log`].
     pub fn set_hardstate(&self, hard_state: &HardState) -> Result<(), Error> {
-        let (stored, commit) = (self.state().hard_state, hard_state.commit);
+        let stored = self.state().hard_state;
+        let commit = hard_state.commit;
         let last = self.log().last_index();
+        if commit <= stored.commit {
+            return self.save(&[], Some(hard_state));
+        }
 
         // No leader of this term replaces a log that ends in this term, and entries beyond the stored term are those of
         // this `Ready`. Any other log may still yield to it (R1).
-        let stays = |term| term == hard_state.term || term > stored.term;
-        if commit <= stored.commit || commit <= last && self.log().term(last).is_ok_and(stays) {
+        let log_stays = commit <= last
+            && self
+                .log()
+                .term(last)
+                .is_ok_and(|term| term == hard_state.term || term > stored.term);
+        if log_stays {
             return self.save(&[], Some(hard_state));
         }
 
@@ -412,8 +416,8 @@ impl DiskStorage {
     ) -> Result<(), Error> {
         let batch = batch.with_metadata(metadata.encode());
         let _ = self.log().append_replacing(&batch)?; // `check_install` has allowed an installed mark
-        (state.metadata, state.hard_state) =
-            (metadata, batch.hard_state.unwrap_or(state.hard_state));
+        state.metadata = metadata;
+        state.hard_state = batch.hard_state.unwrap_or(state.hard_state);
         Ok(())
     }
 
@@ -422,4 +426,33 @@ impl DiskStorage {
         drop(state);
         Ok(self.log().sync()?)
     }
+}
+
+/// The hard state that goes with entries up to `last`, if any. Without a `given` one, a deferred commit index that
+/// these entries reach is written.
+fn hard_state_to_write(
+    stored: wal::HardState,
+    given: Option<&HardState>,
+    deferred_commit: u64,
+    last: u64,
+) -> Result<Option<wal::HardState>, Error> {
+    let Some(given) = given else {
+        let is_due = stored.commit < deferred_commit && deferred_commit <= last;
+        return Ok(is_due.then_some(wal::HardState { commit: deferred_commit, ..stored }));
+    };
+    if given.commit > last {
+        return Err(Error::BeyondLog { index: given.commit, last });
+    }
+    if given.term < stored.term {
+        log::warn!(
+            "ignored a hard state of term {}: the stored term is {}",
+            given.term,
+            stored.term
+        );
+        return Ok(None);
+    }
+
+    let precedes_vote = given.term == stored.term && given.vote == 0;
+    let vote = if precedes_vote { stored.vote } else { given.vote };
+    Ok(Some(wal::HardState::new(given.term, vote, given.commit.max(stored.commit))))
 }
