@@ -33,9 +33,9 @@ fn changed(data: &[u8], rng: &mut fastrand::Rng) -> Vec<u8> {
 }
 
 fn replay(name: &str, target: fn(&[u8])) {
-    let number =
-        |name, default| std::env::var(name).ok().and_then(|t| t.parse().ok()).unwrap_or(default);
-    let (seed, mutations) = (number("OARLOCK_SEED", 0_u64), number("OARLOCK_MUTATIONS", 20_u64));
+    let seed = oarlock_tests::seeds::first().unwrap_or(0);
+    let mutations = std::env::var("OARLOCK_MUTATIONS").ok().and_then(|text| text.parse().ok());
+    let mutations: u64 = mutations.unwrap_or(20);
     let corpus = corpus(name);
     assert!(corpus.len() > 3, "hardly a corpus");
     for (path, data) in corpus {

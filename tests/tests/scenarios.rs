@@ -23,19 +23,9 @@ fn every_scenario_prints_what_its_file_says() {
     assert!(failures.is_empty(), "\n{}", failures.join("\n\n"));
 }
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name)
-        .ok()
-        .map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text}: not a number")))
-}
-
-/// `OARLOCK_SEED` runs one seed, and `OARLOCK_SEEDS` says how many to run.
 #[test]
 fn cores_agree_with_raft_rs_in_a_synchronous_loop() {
-    let seeds = match number("OARLOCK_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("OARLOCK_SEEDS").unwrap_or(16),
-    };
+    let seeds = oarlock_tests::seeds::range(16);
     let (mut equal, mut behind) = (0, 0);
     for seed in seeds.clone() {
         let compared = compare_with_twins(seed, 2_500).unwrap_or_else(|error| panic!("{error}"));

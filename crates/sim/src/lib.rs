@@ -7,6 +7,9 @@
 #[expect(missing_debug_implementations, reason = "the types of a front end need not have one")]
 pub mod harness;
 
+#[doc(hidden)]
+pub mod seeds;
+
 #[cfg(feature = "wal")]
 pub mod sim;
 

@@ -10,6 +10,10 @@ use std::sync::{Mutex, PoisonError};
 mod machine;
 pub use machine::{raise_file_limit, require_addresses, require_proc, require_that, skip};
 
+// Included, and not imported, so that the tests of `wal` and `kv` need not build the simulator.
+#[path = "../../../crates/sim/src/seeds.rs"]
+pub mod seeds;
+
 /// Below the range that the system gives to outgoing connections, so that none of those takes a port.
 const PORTS: Range<u16> = 15_000..30_000;
 

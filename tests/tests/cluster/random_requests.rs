@@ -28,8 +28,7 @@ fn state(port: u16) -> Outcome<[String; 4]> {
 #[test]
 fn members_live_through_whatever_is_accepted_and_agree() {
     scenario("random requests", |scratch| {
-        let seed = std::env::var("OARLOCK_SEED").ok().and_then(|seed| seed.parse().ok());
-        let seed = seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
+        let seed = oarlock_tests::seeds::first().unwrap_or_else(|| fastrand::u64(..1 << 32));
         eprintln!("OARLOCK_SEED={seed}");
         // Frequent snapshots, so that the test also covers them and their restores.
         let mut cluster = Cluster::start_with(scratch, 3, &["--snapshot-count", "200"])?;

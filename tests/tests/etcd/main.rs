@@ -30,8 +30,7 @@ fn operations() -> usize {
 fn answers_and_errors_are_those_of_etcd() {
     let Some(program) = require("etcd") else { return };
     scenario("beside etcd", |scratch| {
-        let seed = std::env::var("OARLOCK_SEED").ok().and_then(|seed| seed.parse().ok());
-        let seed = seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
+        let seed = oarlock_tests::seeds::first().unwrap_or_else(|| fastrand::u64(..1 << 32));
         eprintln!("OARLOCK_SEED={seed}");
         let etcd = Etcd::start(scratch, &program)?;
         let (mut rng, mut store) = (Rng::with_seed(seed), Store::default());

@@ -1,7 +1,5 @@
 //! The key-value machine in simulated clusters, used as etcd's clients use it: put, get, delete, txn.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use oarlock_kv::{
     Reply,
@@ -17,6 +15,7 @@ use oarlock_raftnode::testing::{
     linearizability::{MapAnswer, MapModel, MapOperation},
     sim::{Clients, Map, MapClients, Simulation, Turn},
 };
+use oarlock_sim::seeds;
 
 mod history;
 mod locks;
@@ -125,19 +124,9 @@ impl Clients<KvMachine> for EtcdClients {
 
 /// Whether a test is to try only a few seeds. It does unless a variable asks for more.
 fn is_short() -> bool {
-    ["OARLOCK_FULL", "OARLOCK_LONG", "OARLOCK_SEEDS"]
-        .iter()
-        .all(|name| std::env::var_os(name).is_none())
-}
-
-/// The seeds to run: those that `OARLOCK_SEEDS` names as a number or as `FIRST..END`, otherwise the first `count`.
-fn seeds(count: u64) -> Range<u64> {
-    let Ok(named) = std::env::var("OARLOCK_SEEDS") else { return 0..count };
-    let number = |text: &str| text.parse().expect("OARLOCK_SEEDS is a number, or FIRST..END");
-    match named.split_once("..") {
-        Some((first, end)) => number(first)..number(end),
-        None => 0..number(&named),
-    }
+    let asks_for_more =
+        ["OARLOCK_FULL", "OARLOCK_LONG"].iter().any(|name| std::env::var_os(name).is_some());
+    !asks_for_more && !seeds::are_chosen()
 }
 
 #[test]

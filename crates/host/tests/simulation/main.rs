@@ -53,9 +53,7 @@ type Seen = BTreeMap<&'static str, u64>;
 /// The seeds to run. `usual` is their default number.
 fn seeds(usual: u64) -> Range<u64> {
     let default = if std::env::var_os("OARLOCK_LONG").is_some() { 2000 } else { usual };
-    let text = std::env::var("OARLOCK_SEEDS").unwrap_or_else(|_| default.to_string());
-    let (first, end) = text.split_once("..").unwrap_or(("0", &text));
-    first.parse().expect("a seed")..end.parse().expect("a seed")
+    oarlock_ports::seeds::range(default)
 }
 
 struct Printer;
@@ -94,10 +92,10 @@ fn run_seeds(seeds: impl Iterator<Item = u64>, run: fn(u64) -> Seen) -> Seen {
     seen
 }
 
-/// Runs the seeds, and checks that they cover each `expected` event. Unless `OARLOCK_SEEDS` is set, the `rare` seeds
+/// Runs the seeds, and checks that they cover each `expected` event. Unless a variable chooses them, the `rare` seeds
 /// run too, which cover the events that the usual ones miss.
 fn assert_covers(usual: u64, rare: &[u64], run: fn(u64) -> Seen, expected: &[&str]) {
-    let is_chosen = std::env::var_os("OARLOCK_SEEDS").is_some();
+    let is_chosen = oarlock_ports::seeds::are_chosen();
     let rare = rare.iter().copied().filter(|seed| !is_chosen && *seed >= usual);
     let seen = run_seeds(rare.chain(seeds(usual)), run);
     for what in expected.iter().filter(|_| seeds(usual).count() as u64 >= usual) {

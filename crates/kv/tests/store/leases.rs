@@ -142,9 +142,8 @@ impl World {
 
 #[test]
 fn no_lease_ends_early_whoever_takes_itself_for_the_leader() {
-    let seeds = std::env::var("OARLOCK_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
     let (mut ended, mut renewed, mut terms) = (0, 0, 0);
-    for seed in 0..seeds.unwrap_or(500) {
+    for seed in oarlock_ports::seeds::range(500) {
         let mut world = World::new(seed);
         for _ in 0..1000 {
             world.step();

@@ -122,7 +122,7 @@ fn send(client: &Client, ops: Vec<RequestOp>) -> Outcome {
 fn large_and_nested_requests_neither_end_a_member_nor_stop_a_bystander() {
     let Some(()) = oarlock_tests::require_proc() else { return };
     scenario("costs", |scratch| {
-        let seed = std::env::var("OARLOCK_SEED").map_or(Ok(1), |seed| seed.parse())?;
+        let seed = oarlock_tests::seeds::first().unwrap_or(1);
         let requests = if std::env::var_os("OARLOCK_LONG").is_some() { 200 } else { 12 };
         let mut member = Member::new(scratch, Flags::new(scratch.path(), "m1")?)?;
         member.start()?;

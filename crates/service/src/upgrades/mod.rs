@@ -1,7 +1,7 @@
 //! Changes the type of a state from one program to the next, with and without a new version, and loads every older log,
 //! snapshot and backup with every newer program. Each stored value arrives, or the start is refused (V2, V8, V12).
 //!
-//! `OARLOCK_SEEDS` is the number of seeds.
+//! `OARLOCK_SEEDS` says which seeds to run.
 
 mod member;
 mod program;
@@ -56,9 +56,10 @@ struct Run {
 
 #[test]
 fn each_stored_value_arrives_or_the_start_is_refused() {
-    let seeds = std::env::var("OARLOCK_SEEDS").map_or(300, |it| it.parse().expect("a number"));
+    let chosen = oarlock_sim::seeds::range(300);
+    let seeds = chosen.end - chosen.start;
     let (mut started, mut refused) = (0, 0);
-    for seed in 0..seeds {
+    for seed in chosen {
         let mut run =
             Run { seed, random: Rng::with_seed(seed), names: NAMES.into(), programs: Vec::new() };
         run.random.shuffle(&mut run.names);

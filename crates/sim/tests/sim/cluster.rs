@@ -96,7 +96,7 @@ fn number(name: &str, default: u64) -> u64 {
 #[test]
 fn nothing_is_lost_whatever_fails() {
     let usual = if crate::is_short() { 2 } else { 8 };
-    let (first, count) = (number("OARLOCK_SEED", 0), number("OARLOCK_SEEDS", usual));
+    let seeds = oarlock_sim::seeds::range(usual);
     let text = std::env::var("OARLOCK_CASE").unwrap_or_default();
     let case: Case = text.parse().unwrap_or_else(|error| panic!("{error}"));
     let simulation = |seed| {
@@ -105,12 +105,12 @@ fn nothing_is_lost_whatever_fails() {
         simulation(case)
     };
     if number("OARLOCK_TRACE", 0) > 0 {
-        for line in simulation(first).run_in_words().0.iter() {
+        for line in simulation(seeds.start).run_in_words().0.iter() {
             println!("{line}");
         }
     }
     let keep_going = number("OARLOCK_KEEP_GOING", 0) > 0;
-    let search = Search { seeds: first..first + count, keep_going, ..Search::default() };
+    let search = Search { seeds, keep_going, ..Search::default() };
     let summary = search.run(simulation, |failure| {
         println!("{failure}\nto repeat it: cargo xtask sim {} --trace\n", failure.case);
     });
@@ -131,7 +131,7 @@ fn the_help_of_the_search_names_every_kind_of_fault() {
 /// The only member of a cluster cannot get a lost write back from a peer.
 #[test]
 fn an_only_member_loses_no_answered_write() {
-    for seed in 0..number("OARLOCK_SEEDS", 8) {
+    for seed in oarlock_sim::seeds::range(8) {
         let alone = simulation(seed).members(1).faults([Fault::Crash, Fault::Torn]);
         alone.run().unwrap_or_else(|failure| panic!("{failure}"));
     }

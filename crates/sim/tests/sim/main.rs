@@ -13,7 +13,7 @@ fn seeds(long: u64) -> u64 {
 
 /// Whether a test is to try only a few seeds. It does unless a variable asks for more.
 fn is_short() -> bool {
-    ["OARLOCK_FULL", "OARLOCK_LONG", "OARLOCK_SEEDS"]
-        .iter()
-        .all(|name| std::env::var_os(name).is_none())
+    let asks_for_more =
+        ["OARLOCK_FULL", "OARLOCK_LONG"].iter().any(|name| std::env::var_os(name).is_some());
+    !asks_for_more && !oarlock_sim::seeds::are_chosen()
 }

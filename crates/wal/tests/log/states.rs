@@ -53,7 +53,7 @@ fn enumerate(workload: &str) {
         return;
     }
     let mut checker = Checker::new(share, None);
-    let first = env_number("OARLOCK_SEED", 0);
+    let first = oarlock_ports::seeds::first().unwrap_or(0);
     let (mut seeds, mut seeds_without_new_states) = (0, 0);
     for seed in first.. {
         let recording = play(seed);

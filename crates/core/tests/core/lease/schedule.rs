@@ -289,10 +289,10 @@ impl Run {
 /// and without leases; transfers; and conf changes.
 #[test]
 fn no_read_by_lease_is_ever_stale() {
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse().ok());
-    let first = number("OARLOCK_SEED").unwrap_or(0);
     let usual = if std::env::var_os("OARLOCK_LONG").is_some() { SEEDS } else { SEEDS / 3 };
-    let seeds = number("OARLOCK_SEEDS").unwrap_or(usual);
+    let chosen = oarlock_sim::seeds::range(usual);
+    let first = chosen.start;
+    let seeds = chosen.end - chosen.start;
     let (mut leased, mut terms) = (0, 0);
     // A seed has about five elections. If the seeds fall short of that, a few more make up for it.
     for seed in first..first + seeds + seeds / 5 {

@@ -377,7 +377,7 @@ fn run_seed(seed: u64, pace: u32, counts: &Rc<Counts>) {
 
 /// The seeds to run. The short form stops as soon as `is_enough`.
 fn seeds_until(is_enough: impl Fn() -> bool) -> impl Iterator<Item = u64> {
-    seeds(12).take_while(move |_| !(super::is_short() && is_enough()))
+    seeds::range(12).take_while(move |_| !(super::is_short() && is_enough()))
 }
 
 /// `OARLOCK_SEEDS` says which seeds to run.

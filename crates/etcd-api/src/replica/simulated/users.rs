@@ -157,7 +157,7 @@ impl Clients<KvMachine> for Writers {
 /// U1. Members also compare their images, which hold the users.
 #[test]
 fn no_write_takes_effect_after_the_entry_that_revoked_its_right() {
-    for seed in seeds(if super::is_short() { 2 } else { 8 }) {
+    for seed in seeds::range(if super::is_short() { 2 } else { 8 }) {
         let outcome = Simulation::judged(seed, machine, Writers).run();
         outcome.unwrap_or_else(|failure| panic!("U1: {failure}"));
     }

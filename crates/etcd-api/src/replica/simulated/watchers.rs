@@ -281,9 +281,9 @@ impl Subscribers<KvMachine> for Crowd {
 fn a_thousand_watchers_see_each_change_once_whatever_fails() {
     let counts = Rc::new(Counts::default());
     let usual = if super::is_short() { 2 } else { 4 };
-    let count =
-        std::env::var("OARLOCK_SEEDS").map_or(usual, |count| count.parse().expect("a number"));
-    for seed in 0..count {
+    let seeds = super::seeds::range(usual);
+    let count = seeds.end - seeds.start;
+    for seed in seeds {
         let [seen, counts] = [&counts, &counts].map(Rc::clone);
         let command = move |number| command(seed, number, seen.latest.get());
         let mut run = Simulation::new(seed, KvMachine::default, command)

@@ -233,8 +233,7 @@ fn differs_in_etcd(model: &Model, token: Token, method: &str, request: &Value) -
 /// Draws the steps of a run: 1,500, or 50,000 with `OARLOCK_LONG`. `OARLOCK_SEED` repeats a run.
 fn script(leave_out: fn(&Model, Token, &str, &Value) -> bool) -> Vec<Step> {
     let count = if std::env::var_os("OARLOCK_LONG").is_some() { 50_000 } else { 1500 };
-    let seed = std::env::var("OARLOCK_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seed = seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
+    let seed = oarlock_tests::seeds::first().unwrap_or_else(|| fastrand::u64(..1 << 32));
     eprintln!("OARLOCK_SEED={seed}");
     let mut generator = Generator { rng: Rng::with_seed(seed), model: Model::default() };
     let mut steps = Vec::new();

@@ -74,10 +74,8 @@ fn run_with_readers(case: &str, overlaps: &mut Overlaps) {
 
 /// The seeds that `OARLOCK_SEED` and `OARLOCK_SEEDS` name; by default, `short` or `full` of them.
 fn seeds(short: u64, full: u64) -> std::ops::Range<u64> {
-    let number = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     let usual = if std::env::var_os("OARLOCK_FULL").is_some() { full } else { short };
-    let first = number("OARLOCK_SEED").unwrap_or(0);
-    first..first + number("OARLOCK_SEEDS").unwrap_or(usual)
+    crate::seeds::range(usual)
 }
 
 #[test]

@@ -131,9 +131,8 @@ impl Tally {
 }
 
 fn run_seeds(usual: u64, expected: &[&str], case: fn(&mut World)) {
-    let first = number("OARLOCK_SEED");
-    let count = number("OARLOCK_SEEDS").unwrap_or(if first.is_some() { 1 } else { usual });
-    let seeds = (first.unwrap_or(0)..).take(count as usize);
+    let seeds = oarlock_sim::seeds::range(usual);
+    let count = seeds.end - seeds.start;
     let mut tally = Tally::default();
     tally.add_all(seeds, |seed| Tally::of(seed, &format!("OARLOCK_SEED={seed}"), case));
     tally.conclude(if count < usual { &[] } else { expected });

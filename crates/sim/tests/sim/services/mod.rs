@@ -47,18 +47,17 @@ fn search(case: &str, seeds: Range<u64>, answers: &Arc<Answers>) -> Summary {
 #[test]
 fn services_lose_nothing_whatever_fails() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
-    let (first, count) =
-        (number("OARLOCK_SEED").unwrap_or(0), number("OARLOCK_SEEDS").unwrap_or(4));
+    let seeds = oarlock_sim::seeds::range(4);
     let (case, answers) = (std::env::var("OARLOCK_CASE").unwrap_or_default(), Arc::default());
     if number("OARLOCK_TRACE").is_some_and(|level| level > 0) {
-        let (trace, result) = simulation(&case, first, &answers).run_in_words();
+        let (trace, result) = simulation(&case, seeds.start, &answers).run_in_words();
         for line in trace.iter() {
             println!("{line}");
         }
         result.unwrap_or_else(|failure| panic!("{failure}"));
         return;
     }
-    let summary = search(&case, first..first + count, &answers);
+    let summary = search(&case, seeds, &answers);
     println!("{summary}\n{answers:?}");
     assert!(summary.failures.is_empty(), "a simulated run failed");
 }
