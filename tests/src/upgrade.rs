@@ -258,7 +258,7 @@ impl Upgrade<'_> {
         self.expect_progress()
     }
 
-    /// The levels that a member is at (`now`), or the highest that it `reads`. The first release names no levels, and
+    /// The levels that a member is at (`now`), or the highest that it `reads`. Preview 1 names no levels, and
     /// has those of 0.0.
     fn levels(&self, place: usize, which: &str) -> Outcome<Levels> {
         let port = self.cluster.members[place].flags.client_port;

@@ -1,4 +1,4 @@
-//! Code that was written against the first release's `pb` still compiles and works.
+//! Code that was written against preview 1's `pb` still compiles and works.
 
 use prost::Message;
 use tonic::{Code, Request};

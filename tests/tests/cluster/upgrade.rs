@@ -1,5 +1,4 @@
-//! `cargo xtask upgrade` without an earlier binary: members that are capped at level 0.0 stand in for the first
-//! release.
+//! `cargo xtask upgrade` without an earlier binary: members that are capped at level 0.0 stand in for preview 1.
 
 use oarlock_tests::{
     UpgradeOptions, Version, scenario, server_binary, upgrade, upgrade_with_expired_ca,
