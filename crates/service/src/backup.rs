@@ -91,6 +91,7 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
         refused(ErrorKind::InvalidData, &reason)
     };
     let no_data = || refused(ErrorKind::NotFound, &"holds no data: try another member's");
+
     if !WalOptions::new(dir).exists().map_err(|error| unreadable(&error))? {
         return Err(no_data());
     }
@@ -103,8 +104,10 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
     if dir.canonicalize().is_ok_and(|dir| place.starts_with(dir)) {
         return Err(refused(ErrorKind::InvalidInput, &"is to stay unchanged: name another place"));
     }
+
     let log = WalView::open(dir).map_err(|error| unreadable(&error))?;
     let (machine, shared) = machine::new::<S>(&place);
+
     if S::VERSION > 0
         && let Ok(replayed) = migration::dry_run::<S>(&log, &*log.snapshots(), false)
     {
@@ -114,6 +117,7 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
     }
     shared.versions.follow_library(Levels::ALL); // after a disaster, the level may never rise
     drop(shared);
+
     let replayed = replay(&log, &*log.snapshots(), machine, UncommittedTail::Keep);
     let Replayed { mut state, id, cluster, commit_index, last_index, last_term, .. } = replayed
         .map_err(|error| match error {
@@ -126,13 +130,16 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
             ReplayError::Apply(error) => unreadable(&error),
             error => unreadable(&error),
         })?;
+
     if cluster.member(id).is_none() && !cluster.is_removed(id) {
         return Err(no_data()); // it was still joining
     }
+
     let torn_bytes = log.recovery().torn.as_ref().map_or(0, |torn| torn.bytes);
     let mut view = state.snapshot().map_err(|error| failed(io::Error::other(error)))?;
     drop((state, log));
     write_file(path, cluster.levels().machine, &mut *view).map_err(failed)?;
+
     let others = cluster.members().filter(|member| member.id != id);
     let others = others.flat_map(|member| member.peer_urls.clone()).collect();
     let unconfirmed = commit_index + 1..last_index + 1;
@@ -147,11 +154,13 @@ pub(crate) fn write(path: &Path, mut backup: Backup) -> io::Result<()> {
 fn write_file(path: &Path, version: u32, content: &mut dyn SnapshotView) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(format!(".{:08x}.part", oarlock_raftnode::hosted::random_id() as u32));
+
     let written = stream(File::create_new(&temporary)?, version, content);
     if let Err(error) = written.and_then(|()| fs::rename(&temporary, path)) {
         let _ = fs::remove_file(&temporary); // the first error is the one to report
         return Err(error);
     }
+
     if let Some(fault) = content.fault() {
         log::error!("in the backup {}, {fault}", path.display());
     }
@@ -165,6 +174,7 @@ fn stream(file: File, version: u32, content: &mut dyn SnapshotView) -> io::Resul
     to.write_all(&MAGIC)?;
     to.write_all(&version.to_le_bytes())?;
     content.write_to(&mut to)?;
+
     let Summed { mut file, crc, synced, .. } =
         to.into_inner().map_err(io::IntoInnerError::into_error)?;
     synced?;
@@ -212,6 +222,7 @@ pub(crate) fn read(path: &Path) -> io::Result<Content> {
             "the file is not a backup of a service; if it is compressed, unpack it",
         ));
     }
+
     file.read_to_end(&mut bytes)?;
     let bytes = Bytes::from(bytes);
     let checked = bytes.split_last_chunk().and_then(|(covered, crc)| {

@@ -143,6 +143,7 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
         if self.write(Expected(self.body), &self.value).is_ok_and(|rest| rest.0.is_empty()) {
             return Ok(());
         }
+
         let again = self.encode(&self.value)?;
         if dropped::has_same_content(self.body, &again) {
             return Ok(());
@@ -249,9 +250,11 @@ pub(crate) fn write_state<S: Service>(
         Ok(before) => before,
         Err(error) => return Ok(Err(error)),
     };
+
     let mut header = header::<S>(if migrated == 0 { PLAIN } else { MIGRATED }, needed);
     header.extend(migrated.to_le_bytes().into_iter().filter(|_| migrated > 0));
     spool.write_all(&header)?;
+
     // The digest has met any error of the state itself, so this one is the disk's.
     let failed = |error: CodecError| io::Error::other(format!("in a temporary file, {error}"));
     let is_nested = Cell::new(false);
@@ -323,10 +326,12 @@ fn encode_checked<T: Serialize + DeserializeOwned>(
     if bytes.len() > max_len {
         return Err(CodecError::TooLong);
     }
+
     let again: T = decode_shallow(&bytes[start..], false)?;
     if digest(&again, Detail::Types, max_depth, None)? == before {
         return Ok(bytes);
     }
+
     let mut outline = Outline::new();
     digest(value, Detail::Types, max_depth, Some(&mut outline))?;
     outline.begin_second();
@@ -360,6 +365,7 @@ fn check_header<S: Service>(bytes: &[u8]) -> Result<(u8, Stored<'_, ()>), CodecE
     let format @ (PLAIN | MIGRATED) = (if is_nested { format - NESTED } else { format }) else {
         return Err(CodecError::Format);
     };
+
     let (needed, writer) = (take_number(&mut body)?, take_number(&mut body)?);
     if needed > S::VERSION {
         return Err(CodecError::Version { needed, own: S::VERSION });
@@ -388,6 +394,7 @@ fn decode_body<T: DeserializeOwned>(bytes: &[u8], is_nested: bool) -> Result<T, 
         skipping.set_max_depth(MAX_DEPTH + 1 + usize::from(is_nested));
         IgnoredAny::deserialize(&mut skipping)?;
     }
+
     if !is_nested {
         let mut from = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
         let value = T::deserialize(&mut from)?;

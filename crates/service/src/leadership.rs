@@ -102,6 +102,7 @@ impl<S: Service> Node<S> {
                 }
                 attempt = Some(proposer.handle.propose_in_term_by(term, data.clone(), deadline));
             }
+
             let unknown = |turn: &Turn<'_>| {
                 Error::OutcomeUnknown(turn.end.clone().map_or(Unknown::Deadline, Unknown::Ended))
             };

@@ -107,6 +107,7 @@ impl<S: Service> Machine<S> {
         {
             return Ok(false);
         }
+
         let findings = stored.unread_fields(S::REMOVED_FIELDS)?;
         let Some(field) = findings.dropped else { return Ok(findings.has_alias) };
         Err(format!(
@@ -127,6 +128,7 @@ impl<S: Service> Machine<S> {
         if self.is_dry_run || self.has_warned_of_skip {
             return;
         }
+
         let at_start = self.shared.version_at_start.load(Ordering::Relaxed);
         let in_force = self.shared.versions.in_force(at_start);
         // The oldest migrations are removed first, so a program that has the next one has all later ones.
@@ -147,6 +149,7 @@ impl<S: Service> Machine<S> {
         if version <= self.shared.versions.migrated() {
             return Ok(());
         }
+
         let (_, migration) = S::MIGRATIONS.iter().find(|it| it.0 == version).ok_or_else(|| {
             let advice = match version <= S::REMOVED_MIGRATION {
                 true => go_through::<S>(),
@@ -154,6 +157,7 @@ impl<S: Service> Machine<S> {
             };
             format!("the entry runs the migration to version {version}, {advice}")
         })?;
+
         if !self.is_dry_run {
             self.change(migration)?;
         }
@@ -167,6 +171,7 @@ impl<S: Service> Machine<S> {
         if self.shared.versions.level() != S::VERSION {
             return None;
         }
+
         let state = self.shared.state.read().ok()?;
         if S::CLONE_IS_SHALLOW {
             let state = state.clone();
@@ -215,6 +220,7 @@ impl<S: Service> StateMachine for Machine<S> {
             Logged::Command(command) => command,
             Logged::Migration(version) => return self.migrate(version).map(|()| None),
         };
+
         // Only a cluster that has begun without the removed migration has such a command as its first one (V12).
         if self.shared.versions.migrated() < S::REMOVED_MIGRATION {
             if command.needed < S::REMOVED_MIGRATION {
@@ -224,6 +230,7 @@ impl<S: Service> StateMachine for Machine<S> {
             }
             self.shared.versions.set_migrated(S::REMOVED_MIGRATION);
         }
+
         self.check_fields("a command", &command)?;
         if let Some(version) =
             self.shared.versions.next_migration().filter(|it| *it <= command.needed)
@@ -234,6 +241,7 @@ impl<S: Service> StateMachine for Machine<S> {
             )
             .into());
         }
+
         if self.is_dry_run {
             return Ok(None);
         }
@@ -259,6 +267,7 @@ impl<S: Service> StateMachine for Machine<S> {
     fn restore(&mut self, _: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError> {
         let mut bytes = Vec::new();
         content.read_to_end(&mut bytes)?;
+
         let unreadable = |error| format!("the state cannot be read: {error}; {ADVICE}");
         let (header, migrated) = codec::state_header::<S>(&bytes).map_err(unreadable)?;
         let decoded = codec::decode_state::<S>(&bytes);
@@ -271,13 +280,16 @@ impl<S: Service> StateMachine for Machine<S> {
                 format!("the state is from before a migration, {}", go_through::<S>()).into()
             ); // no state skips a migration (V12)
         }
+
         let (stored, _) = decoded.map_err(unreadable)?;
         if !self.is_dry_run {
             warn_of_unknown_migration::<S>(migrated);
         }
+
         self.shared.versions.may_nest.fetch_or(stored.is_nested, Ordering::Relaxed);
         let is_ahead = stored.needed > self.shared.versions.level(); // it was written with `has_alias`
         self.has_alias |= self.check_fields("the state", &stored)? || is_ahead;
+
         let mut state = stored.value;
         drop(bytes);
         state.after_load();

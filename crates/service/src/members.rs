@@ -147,6 +147,7 @@ impl<S: Service> Node<S> {
                 Error::Members(error) => error.may_retry(),
                 _ => false,
             };
+
             // An attempt whose outcome is unknown may still take effect, whatever later ones say.
             let error = match undecided.take() {
                 Some(earlier) => earlier,
@@ -156,6 +157,7 @@ impl<S: Service> Node<S> {
             if !may_pass || self.handle().end().is_some() || Instant::now() >= deadline {
                 return Err(error);
             }
+
             undecided = Some(error).filter(|error| !error.is_definite());
             thread::sleep(RETRY_PAUSE);
         }

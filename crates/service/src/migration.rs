@@ -65,6 +65,7 @@ impl Versions {
                 (at, last) = (at + 1, version);
             }
         }
+
         Self {
             migrations: S::MIGRATIONS.iter().map(|it| it.0).collect(),
             level: AtomicU32::new(0),
@@ -135,6 +136,7 @@ pub(crate) fn check_upgrade<S: Service>(
     if !is_upgrade {
         return Ok(());
     }
+
     match dry_run::<S>(log, &*log.snapshots(), true) {
         Err(ReplayError::Start(StartError::Restore(source))) => Err(source),
         Err(ReplayError::Apply(NodeError::Apply { index, source })) => {
@@ -148,6 +150,7 @@ pub(crate) fn check_upgrade<S: Service>(
 /// Checks the commands of the `reached` version that the snapshot covers, since a lagging member may still get them.
 fn check_retained<S: Service>(log: &WalStore, reached: u32) -> Result<(), ApplyError> {
     let (machine, state, reader) = (Machine::<S>::new(Path::new("")), log.state()?, log.reader());
+
     let (mut next, end) = (state.first_index, state.snapshot_index().min(state.last_index) + 1);
     while next < end {
         let entries = reader.entries(next, end, CHUNK_BYTES)?;

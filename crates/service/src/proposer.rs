@@ -72,6 +72,7 @@ impl<O: Send + 'static> Proposer<O> {
         if let Some(end) = &state.end {
             return Call::failed(Error::ended(end.clone()));
         }
+
         state.queue.push(Command { data, version, deadline, resolver });
         let was_idle = std::mem::take(&mut state.is_idle);
         self.attempt(state);
@@ -101,6 +102,7 @@ impl<O: Send + 'static> Proposer<O> {
         if attempts.is_empty() {
             return deliver(state);
         }
+
         // An attempt lasts as long as its command, because a second one would only queue behind it (O54). The node
         // itself repeats a proposal that was lost on its way, or that another leader has replaced.
         let latest = attempts.iter().filter_map(|(number, _)| state.queue.deadline(*number)).max();
@@ -123,6 +125,7 @@ impl<O: Send + 'static> Proposer<O> {
                 self.tick();
                 next_tick = Instant::now() + TICK;
             }
+
             let mut state = self.shared.state.lock();
             state.is_idle = state.queue.is_empty();
             if state.end.is_some() {
@@ -140,6 +143,7 @@ impl<O: Send + 'static> Proposer<O> {
         if let Some(end) = self.handle.end() {
             return self.end(end);
         }
+
         let (version, has_leader) = (self.version(), self.handle.leader() != 0);
         let mut state = self.shared.state.lock();
         state.queue.has_leader = has_leader;
@@ -159,6 +163,7 @@ impl<O: Send + 'static> Proposer<O> {
             .then(|| self.handle.wait_machine_level(needed, Duration::ZERO).err())
             .flatten()
             .map_or(status.held_back_by, |error| error.held_back_by);
+
         let others = below.iter().filter(|member| member.id != self.handle.id());
         let others = others.map(|member| (member.id, member.reads));
         let lacking =
@@ -175,6 +180,7 @@ impl<O: Send + 'static> Proposer<O> {
                     None => Some(format!("{url} is not connected")),
                 }
             });
+
         match lacking.collect::<Vec<_>>() {
             held_back_by if held_back_by.is_empty() => Error::Refused(ProposeError::NoLeader),
             held_back_by => Error::Version { needed, held_back_by },

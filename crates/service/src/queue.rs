@@ -151,6 +151,7 @@ impl<O> Queue<O> {
                 return Some((OPEN, SessionCommand::Open(oarlock_raftnode::hosted::random_id())));
             }
         };
+
         self.due.remove(&number);
         let finished = self.finished();
         let numbered = self.numbered.get_mut(&number)?;
@@ -185,6 +186,7 @@ impl<O> Queue<O> {
             }
             Err(error) => error,
         };
+
         let Some(numbered) = self.numbered.get_mut(&number) else { return };
         let is_final = matches!(error, ProposeError::TooLarge { .. }) && numbered.undecided == 1;
         if is_final {
@@ -215,9 +217,11 @@ impl<O> Queue<O> {
         let failed = self.failed.drain(..);
         self.due.extend(failed.filter(|number| self.numbered.contains_key(number)));
         self.raise_version(version);
+
         if self.earliest.is_none_or(|earliest| now < earliest) {
             return Vec::new();
         }
+
         let is_late = |command: &Command<O>| command.deadline <= now;
         let late = self.numbered.iter().filter(|(_, numbered)| is_late(&numbered.command));
         for number in late.map(|(number, _)| *number).collect::<Vec<_>>() {
@@ -232,6 +236,7 @@ impl<O> Queue<O> {
                 _ => Err(Error::OutcomeUnknown(Unknown::Deadline)),
             });
         }
+
         let late: Vec<_> = self.held.extract_if(.., |command| is_late(command)).collect();
         self.bytes -= late.iter().map(Command::cost).sum::<usize>();
         let commands = self.held.iter().chain(self.numbered.values().map(|it| &it.command));

@@ -172,6 +172,7 @@ impl<S: Service> Setup<S> {
             if content.version > S::VERSION {
                 return Err(Error::TooOld { needed: content.version, own: S::VERSION });
             }
+
             // Nothing is written unless this program reads the state.
             machine.level_changed(content.version);
             let restored = machine.restore(SnapshotId::default(), &mut &content.bytes[..]);
@@ -242,6 +243,7 @@ impl<S: Service> Setup<S> {
         Call::spawn(move || {
             let has_tls = self.tls.is_some();
             urls.iter().chain([&self.url]).try_for_each(|url| check_url(url, has_tls))?;
+
             let node = self.node.config(self.config);
             let node = match self.tls {
                 // With an `https` URL, only holders of a trusted certificate can ask to join (V5).
@@ -254,6 +256,7 @@ impl<S: Service> Setup<S> {
                 }
                 _ => node.transport(self.transport),
             };
+
             let (machine, shared) = machine::new(&self.dir);
             let checked = Arc::clone(&shared);
             let node =

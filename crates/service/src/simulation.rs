@@ -92,6 +92,7 @@ where
             format!("the invariant does not hold for the initial {}", shown(&initial::<S>()));
         return Err(SimulationError { seed: seeds.start, report });
     }
+
     let mut first = None;
     for seed in seeds {
         let history = Arc::new(Mutex::new(History::new(invariant.clone())));
@@ -114,6 +115,7 @@ where
         }
         first.get_or_insert((seed, history, Instant::now() + CLOCK_STEP));
     }
+
     let Some((seed, history, due)) = first else { return Ok(()) };
     std::thread::sleep(due.saturating_duration_since(Instant::now()));
     history.lock().replay().map_err(|report| SimulationError { seed, report })
@@ -171,6 +173,7 @@ where
                 answer: Some(answer),
             });
         };
+
         let record = &self.records[known];
         let (what, one, other) = match &record.answer {
             _ if !is_same(&record.state, state) => ("states", shown(&record.state), shown(state)),
@@ -184,6 +187,7 @@ where
             }
             _ => return Ok(known),
         };
+
         Err(format!(
             "`apply` is not deterministic: {} gives two members different {what}.\n  one:   {one}\n  other: {other}\n\
              Look for a clock, a random number, the order of a `HashMap` or `HashSet`, or a field that serde skips",
@@ -249,6 +253,7 @@ where
         let earlier = records.take_while(|at| *at != 0).map(|at| &self.records[at].entry);
         let mut entries: Vec<_> = [last].into_iter().chain(earlier).collect();
         entries.reverse();
+
         let failure = |entries: &[&Bytes]| {
             let mut state = initial();
             let mut numbered = (1..).zip(entries);
@@ -260,6 +265,7 @@ where
             let command = shown_command::<S>(last);
             return format!("`apply` is not deterministic: {command} fails only sometimes");
         };
+
         let mut span = entries.len().div_ceil(2);
         while span > 0 {
             let mut start = 0;
@@ -273,6 +279,7 @@ where
             }
             span /= 2;
         }
+
         let last = &entries[entries.len().saturating_sub(SHOWN.1)..];
         let lines = last.iter().map(|entry| format!("\n  {}", shown_command::<S>(entry)));
         let lines: String = lines.collect();

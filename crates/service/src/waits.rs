@@ -89,12 +89,14 @@ impl Waits {
             turn.has_work_left = false;
             resolver.is_none()
         });
+
         let mut new = self.0.new.lock();
         if let Some(end) = new.1.clone() {
             drop(new);
             (*poll)(&mut Turn { end: Some(end), ..Turn::new(Waker::noop()) });
             return call;
         }
+
         if self.0.thread.get().is_none() {
             let (inbox, events, end) = (Arc::clone(&self.0), node.subscribe(), node.until_end());
             let thread = thread::Builder::new().name("oarlock-wait".into());
@@ -103,6 +105,7 @@ impl Waits {
                 Err(error) => return Call::failed(Error::Thread(error)),
             };
         }
+
         new.0.push(Task { poll, deadline });
         drop(new);
         Arc::clone(&self.0).wake();
@@ -125,16 +128,19 @@ fn run(inbox: &Arc<Inbox>, mut events: Subscription, mut end: Pending<NodeEnd, W
         if let Poll::Ready(end) = Pin::new(&mut end).poll(&mut turn.context) {
             (turn.leads_in, turn.end) = (None, Some(end.unwrap_or(NodeEnd::Stopped)));
         }
+
         let mut new = inbox.new.lock();
         tasks.append(&mut new.0);
         new.1.clone_from(&turn.end);
         drop(new);
+
         turn.now = Instant::now();
         inbox.has_tasks.store(!tasks.is_empty(), Ordering::SeqCst);
         // A condition that panics fails its own call, when its task is dropped.
         tasks.retain_mut(|task| {
             !catch_unwind(AssertUnwindSafe(|| (task.poll)(&mut turn))).unwrap_or(true)
         });
+
         match tasks.iter().filter_map(|task| task.deadline).min() {
             Some(next) => thread::park_timeout(next.saturating_duration_since(Instant::now())),
             None if turn.end.is_none() => thread::park(),

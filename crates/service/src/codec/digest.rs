@@ -82,6 +82,7 @@ fn has_order(declared: &str) -> bool {
     while let Some(inner) = pointers.iter().find_map(|pointer| name.strip_prefix(pointer)) {
         name = inner;
     }
+
     let lists =
         [type_name::<Vec<()>>(), type_name::<VecDeque<()>>(), type_name::<LinkedList<()>>()];
     name.starts_with('[') || lists.iter().any(|list| name.starts_with(outer(list)))

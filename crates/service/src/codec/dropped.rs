@@ -69,6 +69,7 @@ pub(crate) fn find(
         findings,
     };
     search.compare(stored, again);
+
     if search.trials.len() == MAX_TRIALS {
         log::warn!(
             "stored fields differ from this version's in too many ways; only {MAX_TRIALS} were checked"
@@ -104,6 +105,7 @@ impl<'a> Search<'a> {
         if self.is_lost(stored, again, &[]) {
             return Some(());
         }
+
         match (token(&mut stored)?, token(&mut again)) {
             (Token::Array(len), other) => (0..len).try_for_each(|_| {
                 let other = matches!(other, Some(Token::Array(_))).then(|| split_value(&mut again));
@@ -126,12 +128,14 @@ impl<'a> Search<'a> {
             pairs.iter().map(|it| XxHash3_64::oneshot(it.0)).fold(0, u64::wrapping_add)
         };
         let shapes = [stored, again].map(hashes);
+
         let outer = self.field;
         let compared = stored.iter().try_for_each(|&(key, value)| {
             self.field = outer.or(Some(key));
             if let Some(other) = new.get(key) {
                 return self.compare(value, other);
             }
+
             let kind = token(&mut &*value)?;
             if let Token::Text(name) = token(&mut &*key)?
                 && !self.is_read((key, value), shapes, !added.is_empty())
@@ -150,6 +154,7 @@ impl<'a> Search<'a> {
                 }
                 return Some(());
             }
+
             if added.iter().any(|(new_key, other)| self.is_lost(value, other, new_key)) {
                 return Some(());
             }
@@ -174,6 +179,7 @@ impl<'a> Search<'a> {
             Some(Token::Text(name)) => name,
             _ => b"",
         };
+
         if is_less
             && !self.removed.iter().any(|removed| removed.as_bytes() == name)
             && self.value_trials.len() < MAX_TRIALS / 4
@@ -198,6 +204,7 @@ impl<'a> Search<'a> {
         } else if self.trials.len() == MAX_TRIALS {
             return true;
         }
+
         let is_read = !self.decodes_the_same_with(value, REPLACEMENT);
         self.findings.has_alias |=
             is_read && has_new_field && !self.again.windows(key.len()).any(|it| it == key);
@@ -258,6 +265,7 @@ fn token<'a>(rest: &mut &'a [u8]) -> Option<Token<'a>> {
     fn length(rest: &mut &[u8], width: u64) -> Option<u64> {
         Some(take(rest, width)?.iter().fold(0, |len, byte| len << 8 | u64::from(*byte)))
     }
+
     let marker = Marker::from_u8(*rest.split_off_first()?);
     let len = match marker {
         Marker::FixStr(len) | Marker::FixArray(len) | Marker::FixMap(len) => len.into(),
@@ -278,6 +286,7 @@ fn token<'a>(rest: &mut &'a [u8]) -> Option<Token<'a>> {
         Marker::FixExt16 => 17,
         _ => 0,
     };
+
     Some(match marker {
         Marker::Null => Token::Nil,
         Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => Token::Array(len),

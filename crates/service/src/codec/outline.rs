@@ -43,6 +43,7 @@ impl Outline {
         if self.is_second || new == MAX_FIELDS.0 || children.len() == MAX_FIELDS.1 {
             return None;
         }
+
         self.nodes.push(Node { name: name.to_owned(), ..Node::default() });
         self.nodes[parent].children.push(new);
         Some(new)

@@ -65,10 +65,12 @@ where
                 return Err(format!("the new `Service::VERSION` must be above {}", Old::VERSION));
             }
             check_removed_migrations::<Old, New>()?;
+
             let (rng, mut log) = (&mut Rng::with_seed(seed), migrations::<Old>(0));
             for _ in 0..rng.usize(..=COMMANDS) {
                 log.push(Logged::of::<Old>(&old_command(rng))?.0);
             }
+
             let first_upgrade = log.len();
             for _ in 0..rng.usize(..=COMMANDS) {
                 let (entry, needed) = match rng.bool() {
@@ -77,7 +79,9 @@ where
                 };
                 log.extend((needed <= Old::VERSION).then_some(entry));
             }
+
             let member = until_rise::<Old, New>(&log, first_upgrade)?;
+
             // A command of an old member may be committed between the rise and the migrations.
             let rise = log.len();
             log.push(Logged::of::<Old>(&old_command(rng))?.0);
@@ -148,11 +152,13 @@ fn until_rise<Old: Service, New: Service + Debug + PartialEq>(
     old.apply(log, 0..start)?;
     let mut last = old.restart::<New>()?;
     last.apply(log, start..end)?;
+
     if start == 0 {
         let mut joiner = Member::<New>::new(level);
         joiner.apply(log, 0..end)?;
         joiner.compare(&last, || "the initial state has changed".into())?;
     }
+
     for at in start..end {
         old.apply(log, at..at + 1)?;
         let mut new = old.restart::<New>()?;
@@ -184,6 +190,7 @@ fn after_rise<New: Service + Debug + PartialEq>(
         member.compare(&restarted, || {
             format!("{} has another effect after a restart", log[at].shown)
         })?;
+
         let state = member.state();
         if at + 1 >= window.end && !invariant(&state) {
             return Err(format!(
@@ -224,6 +231,7 @@ impl<S: Service> Member<S> {
         let mut view = self.machine.snapshot().map_err(|error| error.to_string())?;
         let written = view.write_to(&mut bytes).map_err(|error| error.to_string());
         view.fault().map_or(written, Err)?;
+
         let mut next = Member::<T>::new(self.level);
         next.machine.restore(SnapshotId::default(), &mut &bytes[..]).map_err(|error| {
             format!("version {} refuses a snapshot of version {}: {error}", T::VERSION, S::VERSION)
