@@ -148,6 +148,7 @@ fn same_commands_same_state<F: MachineFixture>(fixture: &mut F) {
         apply(fixture, &mut other, n, n + 1);
         assert_eq!(fixture.state(&one), fixture.state(&other), "after command {n}");
     }
+
     let empty = fixture.create();
     assert_ne!(
         fixture.state(&one),
@@ -160,6 +161,7 @@ fn a_command_without_output_does_the_same<F: MachineFixture>(fixture: &mut F) {
     let (mut heard, mut unheard) = (fixture.create(), fixture.create());
     for n in 0..SOME {
         apply(fixture, &mut heard, n, n + 1);
+
         let data = fixture.command(n);
         let entry = Committed { index: index(n), term: 1 + n / 20, data: &data };
         unheard.apply_without_output(&entry).unwrap_or_else(|error| panic!("command {n}: {error}"));
@@ -250,6 +252,7 @@ impl Read for Pieces<'_> {
             }
             return Ok(0);
         }
+
         self.piece = self.piece % 5 + 1;
         let len = self.piece.min(into.len()).min(self.content.len());
         let (now, later) = self.content.split_at(len);
@@ -323,6 +326,7 @@ fn it_never_claims_what_it_was_not_given<F: MachineFixture>(fixture: &mut F) {
         let claimed = machine.applied_index();
         assert!(claimed <= index(n), "it says {claimed} and was given {}", index(n));
     }
+
     let content = snapshot(&mut machine);
     let mut restored = fixture.create();
     restore(&mut restored, at(SOME), &content);

@@ -41,6 +41,7 @@ pub(super) fn machines_share_no_data<F: MachineFixture>(fixture: &mut F) {
         let machine = flushed_after(fixture, FEW);
         let keeps_own_data = machine.keeps_own_data();
         let Some(machine) = restart(fixture, machine) else { continue };
+
         let before = (machine.applied_index(), fixture.state(&machine));
         let _other = flushed_after(fixture, SOME);
         let Some(machine) = restart(fixture, machine) else { continue };
