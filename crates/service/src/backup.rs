@@ -82,30 +82,14 @@ impl fmt::Display for BackupReport {
 /// Backs up the stopped member in `dir`, with its whole log (V7).
 pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<BackupReport, Error> {
     let failed = |source| Error::Backup { op: "write", path: path.to_owned(), source };
-    let refused = |kind, reason: &dyn fmt::Display| {
-        failed(io::Error::new(kind, format!("the directory {} {reason}", dir.display())))
-    };
-    // The `Debug` of these errors is their message with its causes.
-    let unreadable = |error: &dyn fmt::Debug| {
-        let reason = format!("cannot be read: {error:?}; try another member's");
-        refused(ErrorKind::InvalidData, &reason)
-    };
-    let no_data = || refused(ErrorKind::NotFound, &"holds no data: try another member's");
-
-    if !WalOptions::new(dir).exists().map_err(|error| unreadable(&error))? {
-        return Err(no_data());
-    }
-    // If the lock cannot be read, opening the log reports that.
-    if RealVfs.is_locked(&dir.join("wal").join("LOCK")).unwrap_or(false) {
-        let reason = "is that of a running member: stop it, or call `Node::backup`";
-        return Err(refused(ErrorKind::ResourceBusy, &reason));
-    }
+    check_stopped(dir).map_err(failed)?;
     let place = parent(path).canonicalize().map_err(failed)?;
     if dir.canonicalize().is_ok_and(|dir| place.starts_with(dir)) {
-        return Err(refused(ErrorKind::InvalidInput, &"is to stay unchanged: name another place"));
+        let reason = "is to stay unchanged: name another place";
+        return Err(failed(refused(dir, ErrorKind::InvalidInput, reason)));
     }
 
-    let log = WalView::open(dir).map_err(|error| unreadable(&error))?;
+    let log = WalView::open(dir).map_err(|error| failed(unreadable(dir, &error)))?;
     let (machine, shared) = machine::new::<S>(&place);
 
     if S::VERSION > 0
@@ -121,18 +105,18 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
     let replayed = replay(&log, &*log.snapshots(), machine, UncommittedTail::Keep);
     let Replayed { mut state, id, cluster, commit_index, last_index, last_term, .. } = replayed
         .map_err(|error| match error {
-            ReplayError::Boot(BootError::NotInitialised) => no_data(),
+            ReplayError::Boot(BootError::NotInitialised) => failed(no_data(dir)),
             ReplayError::Apply(NodeError::Level { needed, .. }) if needed.machine > S::VERSION => {
                 Error::TooOld { needed: needed.machine, own: S::VERSION }
             }
-            ReplayError::Boot(error) => unreadable(&error),
-            ReplayError::Start(error) => unreadable(&error),
-            ReplayError::Apply(error) => unreadable(&error),
-            error => unreadable(&error),
+            ReplayError::Boot(error) => failed(unreadable(dir, &error)),
+            ReplayError::Start(error) => failed(unreadable(dir, &error)),
+            ReplayError::Apply(error) => failed(unreadable(dir, &error)),
+            error => failed(unreadable(dir, &error)),
         })?;
 
     if cluster.member(id).is_none() && !cluster.is_removed(id) {
-        return Err(no_data()); // it was still joining
+        return Err(failed(no_data(dir))); // it was still joining
     }
 
     let torn_bytes = log.recovery().torn.as_ref().map_or(0, |torn| torn.bytes);
@@ -144,6 +128,33 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
     let others = others.flat_map(|member| member.peer_urls.clone()).collect();
     let unconfirmed = commit_index + 1..last_index + 1;
     Ok(BackupReport { last_term, last_index, unconfirmed, torn_bytes, others })
+}
+
+/// Fails unless `dir` holds the data of a member that does not run.
+fn check_stopped(dir: &Path) -> io::Result<()> {
+    if !WalOptions::new(dir).exists().map_err(|error| unreadable(dir, &error))? {
+        return Err(no_data(dir));
+    }
+    // If the lock cannot be read, opening the log reports that.
+    if RealVfs.is_locked(&dir.join("wal").join("LOCK")).unwrap_or(false) {
+        let reason = "is that of a running member: stop it, or call `Node::backup`";
+        return Err(refused(dir, ErrorKind::ResourceBusy, reason));
+    }
+    Ok(())
+}
+
+fn refused(dir: &Path, kind: ErrorKind, reason: &str) -> io::Error {
+    io::Error::new(kind, format!("the directory {} {reason}", dir.display()))
+}
+
+/// The `Debug` of `error` is its message with its causes.
+fn unreadable(dir: &Path, error: &dyn fmt::Debug) -> io::Error {
+    let reason = format!("cannot be read: {error:?}; try another member's");
+    refused(dir, ErrorKind::InvalidData, &reason)
+}
+
+fn no_data(dir: &Path) -> io::Error {
+    refused(dir, ErrorKind::NotFound, "holds no data: try another member's")
 }
 
 pub(crate) fn write(path: &Path, mut backup: Backup) -> io::Result<()> {
@@ -214,22 +225,26 @@ fn parent(path: &Path) -> &Path {
 }
 
 pub(crate) fn read(path: &Path) -> io::Result<Content> {
-    let invalid = |reason| io::Error::new(io::ErrorKind::InvalidData, reason);
-    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut bytes = Vec::new();
     (&mut file).take(MAGIC.len() as u64).read_to_end(&mut bytes)?;
     if bytes != MAGIC {
-        return Err(invalid(
-            "the file is not a backup of a service; if it is compressed, unpack it",
-        ));
+        let reason = "the file is not a backup of a service; if it is compressed, unpack it";
+        return Err(io::Error::new(ErrorKind::InvalidData, reason));
     }
 
     file.read_to_end(&mut bytes)?;
-    let bytes = Bytes::from(bytes);
-    let checked = bytes.split_last_chunk().and_then(|(covered, crc)| {
-        let (version, content) = covered.get(MAGIC.len()..)?.split_first_chunk()?;
-        let content =
-            Content { version: u32::from_le_bytes(*version), bytes: bytes.slice_ref(content) };
-        (crc32fast::hash(covered) == u32::from_le_bytes(*crc)).then_some(content)
-    });
-    checked.ok_or_else(|| invalid("the file is damaged or cut off: take another copy"))
+    parse(&Bytes::from(bytes)).ok_or_else(|| {
+        io::Error::new(ErrorKind::InvalidData, "the file is damaged or cut off: take another copy")
+    })
+}
+
+/// The content of a whole file; `None` if the file is too short, or its CRC is wrong.
+fn parse(file: &Bytes) -> Option<Content> {
+    let (covered, crc) = file.split_last_chunk()?;
+    let (version, content) = covered.get(MAGIC.len()..)?.split_first_chunk()?;
+    if crc32fast::hash(covered) != u32::from_le_bytes(*crc) {
+        return None;
+    }
+    Some(Content { version: u32::from_le_bytes(*version), bytes: file.slice_ref(content) })
 }

@@ -73,7 +73,7 @@ pub(crate) enum CodecError {
     Decode(#[from] rmp_serde::decode::Error),
     #[error("{0} bytes are left after decoding it")]
     Trailing(usize),
-    #[error("decoding skips {}", .0.as_ref().map_or("a part of it, such as a field".into(), |it| subject(it)))]
+    #[error("decoding skips {}", .0.as_ref().map_or("a part of it, such as a field".into(), |path| subject(path)))]
     Skipped(Option<String>),
     #[error(
         "it has a value such as `Some(None)`, which needs library level {SERVICE_NESTED_OPTIONS}"
@@ -111,9 +111,8 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
 
     /// Whether it is `other`, and nothing else is stored.
     pub(crate) fn holds_only(&self, other: &T) -> bool {
-        let hash = |value: &T| digest(value, Detail::Types, usize::MAX, None).ok();
-        hash(&self.value) == hash(other)
-            && self.unread_fields(&[]).is_ok_and(|it| it.dropped.is_none())
+        typed_hash(&self.value).ok() == typed_hash(other).ok()
+            && self.unread_fields(&[]).is_ok_and(|findings| findings.dropped.is_none())
     }
 
     fn encode(&self, value: &T) -> Result<Vec<u8>, CodecError> {
@@ -129,12 +128,14 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
     }
 
     fn compare(&self, again: &[u8], removed: &[&str]) -> Result<Findings, CodecError> {
-        let hash = |value: &T| digest(value, Detail::Types, usize::MAX, None);
-        let expected = hash(&self.value)?;
-        let is_same = |bytes: &[u8]| {
-            decode_body(bytes, self.is_nested).and_then(|it| hash(&it)).ok() == Some(expected)
-        };
-        Ok(dropped::find(self.body, again, removed, &is_same))
+        let expected = typed_hash(&self.value)?;
+        Ok(dropped::find(self.body, again, removed, &|bytes| self.hash_of(bytes) == Some(expected)))
+    }
+
+    /// The hash of the value that other `bytes` decode to.
+    fn hash_of(&self, bytes: &[u8]) -> Option<u64> {
+        let value: T = decode_body(bytes, self.is_nested).ok()?;
+        typed_hash(&value).ok()
     }
 
     /// Data of this program's own version that it does not read whole comes from a changed program, whose members
@@ -153,6 +154,10 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
             field => Err(CodecError::Skipped(field)),
         }
     }
+}
+
+fn typed_hash(value: &impl Serialize) -> Result<u64, CodecError> {
+    digest(value, Detail::Types, usize::MAX, None)
 }
 
 /// A writer that accepts only these bytes.
@@ -252,14 +257,15 @@ pub(crate) fn write_state<S: Service>(
     };
 
     let mut header = header::<S>(if migrated == 0 { PLAIN } else { MIGRATED }, needed);
-    header.extend(migrated.to_le_bytes().into_iter().filter(|_| migrated > 0));
+    if migrated > 0 {
+        header.extend(migrated.to_le_bytes());
+    }
     spool.write_all(&header)?;
 
-    // The digest has met any error of the state itself, so this one is the disk's.
-    let failed = |error: CodecError| io::Error::other(format!("in a temporary file, {error}"));
     let is_nested = Cell::new(false);
+    // The digest has met any error of the state itself, so this one is the disk's.
     encode(BufWriter::new(&mut *spool), &Marking::new(&*state, &is_nested))
-        .map_err(failed)?
+        .map_err(|error| io::Error::other(format!("in a temporary file, {error}")))?
         .flush()?;
 
     // A sample misses some changes, which this hash shows unless they came before its first pass.
@@ -283,14 +289,15 @@ pub(crate) fn write_state<S: Service>(
         _ => false,
     };
     outline.begin_second();
-    match again.and_then(|it| digest(&it, Detail::Types, MAX_DEPTH, Some(&mut outline))) {
+    match again.and_then(|again| digest(&again, Detail::Types, MAX_DEPTH, Some(&mut outline))) {
         Ok(after) if after != before => {}
         Ok(_) if is_unlike_original => return Ok(Err(CodecError::Unfaithful)),
         same => return Ok(same.map(drop)),
     }
 
     // Only a load shows whether a start would accept it (V2).
-    let (mut bytes, path) = (Vec::new(), outline.difference());
+    let mut bytes = Vec::new();
+    let path = outline.difference();
     spool.rewind()?;
     spool.read_to_end(&mut bytes)?;
     if decode_state::<S>(&bytes).is_err() {
@@ -321,7 +328,8 @@ fn encode_checked<T: Serialize + DeserializeOwned>(
     max_depth: usize,
     max_len: usize,
 ) -> Result<Vec<u8>, CodecError> {
-    let (start, before) = (bytes.len(), digest(value, Detail::Types, max_depth, None)?);
+    let start = bytes.len();
+    let before = digest(value, Detail::Types, max_depth, None)?;
     let bytes = encode(bytes, value)?;
     if bytes.len() > max_len {
         return Err(CodecError::TooLong);
@@ -366,7 +374,8 @@ fn check_header<S: Service>(bytes: &[u8]) -> Result<(u8, Stored<'_, ()>), CodecE
         return Err(CodecError::Format);
     };
 
-    let (needed, writer) = (take_number(&mut body)?, take_number(&mut body)?);
+    let needed = take_number(&mut body)?;
+    let writer = take_number(&mut body)?;
     if needed > S::VERSION {
         return Err(CodecError::Version { needed, own: S::VERSION });
     }

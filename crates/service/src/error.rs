@@ -183,7 +183,8 @@ impl Error {
 
     /// A service's version is its machine level.
     fn too_old(needed: Levels, reads: Levels) -> Option<Self> {
-        let (needed, own) = (needed.machine, reads.machine);
+        let needed = needed.machine;
+        let own = reads.machine;
         (needed > own).then_some(Self::TooOld { needed, own })
     }
 }

@@ -79,7 +79,8 @@ impl<S: Service> Node<S> {
     /// The reason for which the member has ended.
     pub fn leadership(&self) -> Call<Leadership<S>> {
         // Weak, so that a waiting call does not keep the member running.
-        let (member, timeout) = (Arc::downgrade(&self.member), self.timeout);
+        let member = Arc::downgrade(&self.member);
+        let timeout = self.timeout;
         self.shared().waits.add(self.handle(), None, move |turn| {
             let term = turn.leads_in?;
             let node = Self { member: member.upgrade()?, timeout, fence: Some(term) };
@@ -89,25 +90,26 @@ impl<S: Service> Node<S> {
 
     /// Needs no session, because the command is appended by this member, at most once.
     pub(crate) fn propose_fenced(&self, term: u64, data: Bytes, version: u32) -> Call<S::Output> {
-        let (proposer, deadline) = (Arc::clone(&self.member.proposer), self.deadline());
+        let proposer = Arc::clone(&self.member.proposer);
+        let deadline = self.deadline();
         let mut attempt = None;
         self.shared().waits.add(self.handle(), Some(deadline), move |turn| {
             let is_late = deadline <= turn.now;
             if attempt.is_none() {
                 if turn.leads_in != Some(term) {
                     return Some(Err(Error::LeadershipLost { term }));
-                } else if version > proposer.version() {
+                }
+                if version > proposer.version() {
                     turn.has_work_left = true;
                     return is_late.then(|| Err(proposer.lacks_version(version)));
                 }
                 attempt = Some(proposer.handle.propose_in_term_by(term, data.clone(), deadline));
             }
 
-            let unknown = |turn: &Turn<'_>| {
-                Error::OutcomeUnknown(turn.end.clone().map_or(Unknown::Deadline, Unknown::Ended))
-            };
             match Pin::new(attempt.as_mut()?).poll(&mut turn.context) {
-                Poll::Pending => (is_late || turn.end.is_some()).then(|| Err(unknown(turn))),
+                Poll::Pending => {
+                    (is_late || turn.end.is_some()).then(|| Err(outcome_unknown(turn)))
+                }
                 Poll::Ready(Ok(applied)) => {
                     Some(Outcome::into_output(applied.output).flatten().ok_or(Error::Answer))
                 }
@@ -115,8 +117,12 @@ impl<S: Service> Node<S> {
                     Some(Err(Error::LeadershipLost { term }))
                 }
                 Poll::Ready(Err(error)) if error.is_definite() => Some(Err(Error::Refused(error))),
-                Poll::Ready(Err(_)) => Some(Err(unknown(turn))),
+                Poll::Ready(Err(_)) => Some(Err(outcome_unknown(turn))),
             }
         })
     }
+}
+
+fn outcome_unknown(turn: &Turn<'_>) -> Error {
+    Error::OutcomeUnknown(turn.end.clone().map_or(Unknown::Deadline, Unknown::Ended))
 }

@@ -13,7 +13,7 @@ use oarlock_raftnode::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::{self, Form, Logged, Stored};
+use crate::codec::{self, CodecError, Form, Logged, Stored};
 use crate::migration::Versions;
 use crate::view::{CloneCheck, View};
 use crate::waits::Waits;
@@ -150,13 +150,7 @@ impl<S: Service> Machine<S> {
             return Ok(());
         }
 
-        let (_, migration) = S::MIGRATIONS.iter().find(|it| it.0 == version).ok_or_else(|| {
-            let advice = match version <= S::REMOVED_MIGRATION {
-                true => go_through::<S>(),
-                false => "which `Service::MIGRATIONS` lacks: add it".into(),
-            };
-            format!("the entry runs the migration to version {version}, {advice}")
-        })?;
+        let migration = find_migration::<S>(version)?;
 
         if !self.is_dry_run {
             self.change(migration)?;
@@ -181,6 +175,23 @@ impl<S: Service> Machine<S> {
         self.fingerprint.set(fingerprint);
         Some(Box::new(move || fingerprint))
     }
+}
+
+fn find_migration<S: Service>(version: u32) -> Result<fn(&mut S), String> {
+    if let Some((_, migration)) = S::MIGRATIONS.iter().find(|(known, _)| *known == version) {
+        return Ok(*migration);
+    }
+
+    let advice = if version <= S::REMOVED_MIGRATION {
+        go_through::<S>()
+    } else {
+        "which `Service::MIGRATIONS` lacks: add it".into()
+    };
+    Err(format!("the entry runs the migration to version {version}, {advice}"))
+}
+
+fn unreadable_state(error: CodecError) -> String {
+    format!("the state cannot be read: {error}; {ADVICE}")
 }
 
 fn go_through<S: Service>() -> String {
@@ -232,8 +243,8 @@ impl<S: Service> StateMachine for Machine<S> {
         }
 
         self.check_fields("a command", &command)?;
-        if let Some(version) =
-            self.shared.versions.next_migration().filter(|it| *it <= command.needed)
+        if let Some(version) = self.shared.versions.next_migration()
+            && version <= command.needed
         {
             return Err(format!(
                 "`Service::MIGRATIONS` has one for version {version}, which was in use without it: raise \
@@ -268,20 +279,20 @@ impl<S: Service> StateMachine for Machine<S> {
         let mut bytes = Vec::new();
         content.read_to_end(&mut bytes)?;
 
-        let unreadable = |error| format!("the state cannot be read: {error}; {ADVICE}");
-        let (header, migrated) = codec::state_header::<S>(&bytes).map_err(unreadable)?;
+        let (header, migrated) = codec::state_header::<S>(&bytes).map_err(unreadable_state)?;
         let decoded = codec::decode_state::<S>(&bytes);
-        // A new cluster may take a snapshot before its first command.
-        let is_initial = || decoded.as_ref().is_ok_and(|it| it.0.holds_only(&S::default()));
-        if migrated < S::REMOVED_MIGRATION
-            && !(header.needed >= S::REMOVED_MIGRATION && is_initial())
-        {
-            return Err(
-                format!("the state is from before a migration, {}", go_through::<S>()).into()
-            ); // no state skips a migration (V12)
+        // No state skips a migration (V12).
+        if migrated < S::REMOVED_MIGRATION {
+            // A new cluster may take a snapshot before its first command.
+            let is_initial = header.needed >= S::REMOVED_MIGRATION
+                && decoded.as_ref().is_ok_and(|(stored, _)| stored.holds_only(&S::default()));
+            if !is_initial {
+                let reason = format!("the state is from before a migration, {}", go_through::<S>());
+                return Err(reason.into());
+            }
         }
 
-        let (stored, _) = decoded.map_err(unreadable)?;
+        let (stored, _) = decoded.map_err(unreadable_state)?;
         if !self.is_dry_run {
             warn_of_unknown_migration::<S>(migrated);
         }
@@ -313,7 +324,8 @@ impl<S: Service> StateMachine for Machine<S> {
 impl<S: Service> SessionMachine for Machine<S> {
     fn encode_output(&self, output: &Self::Output) -> Vec<u8> {
         // No value is empty in MessagePack.
-        let bytes = output.as_ref().and_then(|it| codec::encode_answer(it, MAX_KEPT_ANSWER).ok());
+        let bytes =
+            output.as_ref().and_then(|answer| codec::encode_answer(answer, MAX_KEPT_ANSWER).ok());
         bytes.unwrap_or_default()
     }
 

@@ -26,23 +26,27 @@ impl<S: Service> Node<S> {
         self.spawn(move |node| {
             check_url(&url, node.has_tls())?;
             let begun = Instant::now();
-            node.retry(|| {
-                let is_listed = |cluster: &Cluster| cluster.member_by_peer_url(&url).is_some();
-                // After a restart, there may be no leader before the invited member runs.
-                if node.handle().leader() == 0 {
-                    let known = node.members_without_leader(begun).filter(|it| is_listed(it));
-                    return known.map(drop).ok_or(Error::Read(ReadError::NoLeader));
-                }
-                let cluster = node.current_members()?;
-                if is_listed(&cluster) {
-                    return Ok(());
-                }
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                let member = cluster.new_member([&url], now.as_secs());
-                let added = node.handle().add_voter(member).wait();
-                added.map(drop).map_err(|error| not_added(error, &cluster))
-            })
+            node.retry(|| node.try_invite(&url, begun))
         })
+    }
+
+    fn try_invite(&self, url: &str, begun: Instant) -> Result<(), Error> {
+        // After a restart, there may be no leader before the invited member runs.
+        if self.handle().leader() == 0 {
+            let known = self.members_without_leader(begun);
+            let is_listed = known.is_some_and(|cluster| cluster.member_by_peer_url(url).is_some());
+            return if is_listed { Ok(()) } else { Err(Error::Read(ReadError::NoLeader)) };
+        }
+
+        let cluster = self.current_members()?;
+        if cluster.member_by_peer_url(url).is_some() {
+            return Ok(());
+        }
+
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let member = cluster.new_member([url], now.as_secs());
+        let added = self.handle().add_voter(member).wait();
+        added.map(drop).map_err(|error| not_added(error, &cluster))
     }
 
     /// Removes the member at `url`, whether or not it is running, or withdraws its invitation. To come back, a removed
@@ -72,38 +76,39 @@ impl<S: Service> Node<S> {
     }
 
     fn remove_id(&self, id: u64) -> Result<(), Error> {
-        let (handle, connected_by) = (self.handle(), Instant::now() + PATIENCE);
-        let removed = self.retry(|| {
-            loop {
-                let cluster = self.current_members()?;
-                if cluster.is_removed(id) {
-                    return Ok(());
-                }
-                let links = handle.status().links;
-                let runs = |member: &Member| {
-                    let mut connected = links.iter().filter(|link| link.connected_ms.is_some());
-                    member.id == handle.id() || connected.any(|link| link.id == member.id)
-                };
-                let change = Change::Remove(id);
-                cluster.validate(&change).map_err(|error| Error::Members(error.into()))?;
-                match cluster.ready_to_remove(id, runs) {
-                    Ok(()) => {
-                        return handle
-                            .change_members(change)
-                            .wait()
-                            .map(drop)
-                            .map_err(Error::Members);
-                    }
-                    Err(error) if Instant::now() >= connected_by => {
-                        return Err(Error::Majority(error));
-                    }
-                    Err(_) => thread::sleep(RETRY_PAUSE),
-                }
-            }
-        });
+        let handle = self.handle();
+        let connected_by = Instant::now() + PATIENCE;
+        let removed = self.retry(|| self.try_remove(id, connected_by));
         match removed {
             Err(_) if id == handle.id() && matches!(handle.end(), Some(NodeEnd::Removed)) => Ok(()),
             removed => removed,
+        }
+    }
+
+    /// Removes a member once a majority of the others is connected, for which it waits until `connected_by`.
+    fn try_remove(&self, id: u64, connected_by: Instant) -> Result<(), Error> {
+        let handle = self.handle();
+        loop {
+            let cluster = self.current_members()?;
+            if cluster.is_removed(id) {
+                return Ok(());
+            }
+
+            let links = handle.status().links;
+            let change = Change::Remove(id);
+            cluster.validate(&change).map_err(|error| Error::Members(error.into()))?;
+            let readiness = cluster.ready_to_remove(id, |member: &Member| {
+                let mut connected = links.iter().filter(|link| link.connected_ms.is_some());
+                member.id == handle.id() || connected.any(|link| link.id == member.id)
+            });
+
+            match readiness {
+                Ok(()) => {
+                    return handle.change_members(change).wait().map(drop).map_err(Error::Members);
+                }
+                Err(error) if Instant::now() >= connected_by => return Err(Error::Majority(error)),
+                Err(_) => thread::sleep(RETRY_PAUSE),
+            }
         }
     }
 
@@ -117,7 +122,8 @@ impl<S: Service> Node<S> {
     /// The members of this member's own log, once it is replayed and no leader is to be expected. A sole voter elects
     /// itself. Among three or more, the others may have changed the members, so they get time to connect.
     fn members_without_leader(&self, asked: Instant) -> Option<Arc<Cluster>> {
-        let (vitals, cluster) = (self.handle().vitals(), self.handle().cluster());
+        let vitals = self.handle().vitals();
+        let cluster = self.handle().cluster();
         let is_voter = cluster.member(self.handle().id()).is_some_and(Member::is_voter);
         let has_waited = match cluster.voters().count() {
             1 if is_voter => false,
@@ -136,17 +142,7 @@ impl<S: Service> Node<S> {
                 Ok(done) => return Ok(done),
                 Err(error) => error,
             };
-            let may_pass = match &error {
-                Error::Read(_) => true,
-                // An earlier attempt, or another caller, was faster.
-                Error::Members(ChangeMembersError::Refused(
-                    ChangeError::UrlInUse { .. }
-                    | ChangeError::Exists { .. }
-                    | ChangeError::Removed { .. },
-                )) => true,
-                Error::Members(error) => error.may_retry(),
-                _ => false,
-            };
+            let may_pass = may_pass(&error);
 
             // An attempt whose outcome is unknown may still take effect, whatever later ones say.
             let error = match undecided.take() {
@@ -164,13 +160,24 @@ impl<S: Service> Node<S> {
     }
 }
 
+/// Whether another attempt may succeed.
+fn may_pass(error: &Error) -> bool {
+    match error {
+        Error::Read(_) => true,
+        // An earlier attempt, or another caller, was faster.
+        Error::Members(ChangeMembersError::Refused(
+            ChangeError::UrlInUse { .. } | ChangeError::Exists { .. } | ChangeError::Removed { .. },
+        )) => true,
+        Error::Members(error) => error.may_retry(),
+        _ => false,
+    }
+}
+
 /// The level for additions waits for a founder that has run and is not connected.
 fn not_added(error: ChangeMembersError, cluster: &Cluster) -> Error {
     let ChangeMembersError::Level(level) = &error else { return Error::Members(error) };
     let absent = level.held_back_by.iter().filter(|member| member.reads.is_none());
     let absent = absent.filter_map(|member| cluster.member(member.id));
-    match absent.flat_map(|member| member.peer_urls.clone()).collect::<Vec<_>>() {
-        urls if urls.is_empty() => Error::Members(error),
-        urls => Error::FounderMissing { urls },
-    }
+    let urls: Vec<_> = absent.flat_map(|member| member.peer_urls.clone()).collect();
+    if urls.is_empty() { Error::Members(error) } else { Error::FounderMissing { urls } }
 }

@@ -54,7 +54,8 @@ impl Versions {
                 S::REMOVED_MIGRATION <= S::VERSION,
                 "`Service::REMOVED_MIGRATION` is above `Service::VERSION`"
             );
-            let (mut at, mut last) = (0, S::REMOVED_MIGRATION);
+            let mut at = 0;
+            let mut last = S::REMOVED_MIGRATION;
             while at < S::MIGRATIONS.len() {
                 let version = S::MIGRATIONS[at].0;
                 assert!(
@@ -62,12 +63,13 @@ impl Versions {
                     "`Service::MIGRATIONS` needs ascending versions above `Service::REMOVED_MIGRATION`, up to \
                      `Service::VERSION`"
                 );
-                (at, last) = (at + 1, version);
+                last = version;
+                at += 1;
             }
         }
 
         Self {
-            migrations: S::MIGRATIONS.iter().map(|it| it.0).collect(),
+            migrations: S::MIGRATIONS.iter().map(|(version, _)| *version).collect(),
             level: AtomicU32::new(0),
             migrated: AtomicU32::new(0),
             wants_snapshot: AtomicBool::new(false),
@@ -149,13 +151,17 @@ pub(crate) fn check_upgrade<S: Service>(
 
 /// Checks the commands of the `reached` version that the snapshot covers, since a lagging member may still get them.
 fn check_retained<S: Service>(log: &WalStore, reached: u32) -> Result<(), ApplyError> {
-    let (machine, state, reader) = (Machine::<S>::new(Path::new("")), log.state()?, log.reader());
+    let machine = Machine::<S>::new(Path::new(""));
+    let state = log.state()?;
+    let reader = log.reader();
 
-    let (mut next, end) = (state.first_index, state.snapshot_index().min(state.last_index) + 1);
+    let mut next = state.first_index;
+    let end = state.snapshot_index().min(state.last_index) + 1;
     while next < end {
         let entries = reader.entries(next, end, CHUNK_BYTES)?;
         next += entries.len().max(1) as u64;
-        for (index, entry) in entries.into_iter().map(|entry| (entry.index, entry)) {
+        for entry in entries {
+            let index = entry.index;
             let Ok(Payload::Application { data, .. }) = Payload::from_entry(entry) else {
                 continue;
             };
@@ -168,7 +174,7 @@ fn check_retained<S: Service>(log: &WalStore, reached: u32) -> Result<(), ApplyE
             {
                 machine
                     .check_fields("a command", &command)
-                    .map_err(|it| format!("at entry {index}, {it}"))?;
+                    .map_err(|error| format!("at entry {index}, {error}"))?;
             }
         }
     }
@@ -198,30 +204,43 @@ pub(crate) fn forget_first_entry<S: Service>(handle: &Handle<S>) {
 /// snapshots that the upgrade asks for. It ends when the cluster has the levels of this program.
 pub(crate) fn drive<S: Service>(handle: &Handle<S>, versions: &Arc<Versions>) -> io::Result<()> {
     versions.follow_library(handle.levels());
-    let (handle, versions) = (handle.clone(), Arc::clone(versions));
-    let run = move || {
-        let mut events = handle.subscribe();
-        while handle.end().is_none() {
-            versions.follow_library(handle.levels());
-            let next = versions.next_migration();
-            let is_done =
-                next.is_none() && versions.level() >= S::VERSION && versions.may_nest.load(Relaxed);
-            if versions.take_snapshot_wish::<S>() {
-                // The request outlives its timeout, and the node reports and repeats a snapshot that fails.
-                let _ = handle.snapshot_now(SNAPSHOT_TIMEOUT).wait();
-                forget_first_entry::<S>(&handle);
-            }
-            let is_due = |version: &u32| {
-                handle.levels().covers(Levels::new(SERVICE_MIGRATIONS, *version))
-                    && handle.leader() == handle.id()
-            };
-            match next.filter(is_due) {
-                _ if is_done => return,
-                Some(version)
-                    if handle.propose(codec::encode_migration::<S>(version)).wait().is_ok() => {}
-                _ => _ = events.wait(PAUSE),
+    let handle = handle.clone();
+    let versions = Arc::clone(versions);
+    let thread = thread::Builder::new().name("oarlock-migrate".into());
+    thread.spawn(move || follow_upgrade::<S>(&handle, &versions)).map(drop)
+}
+
+fn follow_upgrade<S: Service>(handle: &Handle<S>, versions: &Versions) {
+    let mut events = handle.subscribe();
+    while handle.end().is_none() {
+        versions.follow_library(handle.levels());
+        let next = versions.next_migration();
+        let is_done =
+            next.is_none() && versions.level() >= S::VERSION && versions.may_nest.load(Relaxed);
+
+        if versions.take_snapshot_wish::<S>() {
+            // The request outlives its timeout, and the node reports and repeats a snapshot that fails.
+            let _ = handle.snapshot_now(SNAPSHOT_TIMEOUT).wait();
+            forget_first_entry::<S>(handle);
+        }
+        if is_done {
+            return;
+        }
+
+        if let Some(version) = next
+            && is_migration_due::<S>(handle, version)
+        {
+            let result = handle.propose(codec::encode_migration::<S>(version)).wait();
+            if result.is_ok() {
+                continue;
             }
         }
-    };
-    thread::Builder::new().name("oarlock-migrate".into()).spawn(run).map(drop)
+        let _ = events.wait(PAUSE);
+    }
+}
+
+/// Whether all members can run this migration, and this member leads.
+fn is_migration_due<S: Service>(handle: &Handle<S>, version: u32) -> bool {
+    handle.levels().covers(Levels::new(SERVICE_MIGRATIONS, version))
+        && handle.leader() == handle.id()
 }

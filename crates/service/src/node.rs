@@ -140,17 +140,14 @@ impl<S: Service> Node<S> {
         &self,
         mut condition: impl FnMut(&S) -> Option<T> + Send + 'static,
     ) -> Call<T> {
-        let (shared, fence) = (Arc::clone(self.shared()), self.fence);
+        let shared = Arc::clone(self.shared());
+        let fence = self.fence;
         self.shared().waits.add(self.handle(), Some(self.deadline()), move |turn| {
             if let Some(term) = fence.filter(|term| turn.leads_in != Some(*term)) {
                 return Some(Err(Error::LeadershipLost { term }));
             }
-            shared
-                .state
-                .read()
-                .map(|state| condition(&state))
-                .map_err(|_| Error::Panicked)
-                .transpose()
+            let Ok(state) = shared.state.read() else { return Some(Err(Error::Panicked)) };
+            condition(&state).map(Ok)
         })
     }
 
@@ -203,7 +200,8 @@ impl<S: Service> Node<S> {
     /// # Errors
     /// [`Error::Encoding`]; [`Error::Version`] at once, unless all members have the command's version.
     pub fn encode(&self, command: &S::Command) -> Result<Bytes, Error> {
-        let (data, version) = codec::encode_command::<S>(command).map_err(|it| unreadable(&it))?;
+        let (data, version) =
+            codec::encode_command::<S>(command).map_err(|error| unreadable(&error))?;
         if version > self.member.proposer.version() {
             return Err(self.member.proposer.lacks_version(version));
         }

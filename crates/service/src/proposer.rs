@@ -62,7 +62,9 @@ impl<O: Send + 'static> Proposer<O> {
     }
 
     pub(crate) fn propose(&self, data: Bytes, version: u32, deadline: Instant) -> Call<O> {
-        let ((resolver, call), has_leader) = (Call::new(), self.handle.leader() != 0);
+        let (resolver, call) = Call::new();
+        let has_leader = self.handle.leader() != 0;
+
         let mut state = self.shared.state.lock();
         state.queue.has_leader = has_leader;
         if version > state.queue.version() {
@@ -130,7 +132,8 @@ impl<O: Send + 'static> Proposer<O> {
             state.is_idle = state.queue.is_empty();
             if state.end.is_some() {
                 return;
-            } else if state.is_idle {
+            }
+            if state.is_idle {
                 self.shared.has_work.wait(&mut state);
             } else if !state.queue.has_attempt() {
                 self.shared.has_work.wait_until(&mut state, next_tick);
@@ -144,7 +147,8 @@ impl<O: Send + 'static> Proposer<O> {
             return self.end(end);
         }
 
-        let (version, has_leader) = (self.version(), self.handle.leader() != 0);
+        let version = self.version();
+        let has_leader = self.handle.leader() != 0;
         let mut state = self.shared.state.lock();
         state.queue.has_leader = has_leader;
         let late = state.queue.tick(Instant::now(), version);
@@ -156,7 +160,8 @@ impl<O: Send + 'static> Proposer<O> {
 
     /// Names the members that do not have the version `needed`.
     pub(crate) fn lacks_version(&self, needed: u32) -> Error {
-        let (status, cluster) = (self.handle.level_status(), self.handle.cluster());
+        let status = self.handle.level_status();
+        let cluster = self.handle.cluster();
         let has_migration = self.versions.next_migration().is_some_and(|version| version <= needed);
         // The status names those that are below this member's own levels. If it is held, that may be nobody.
         let below = (status.reads.machine < needed)
@@ -166,25 +171,26 @@ impl<O: Send + 'static> Proposer<O> {
 
         let others = below.iter().filter(|member| member.id != self.handle.id());
         let others = others.map(|member| (member.id, member.reads));
-        let lacking =
-            others.chain([(self.handle.id(), Some(status.reads))]).filter_map(|(id, reads)| {
-                let url = cluster.member(id)?.peer_urls.join(",");
-                match reads {
-                    Some(Levels { machine, .. }) if machine < needed => Some(format!(
-                        "{url} has version {machine} or is held at it by `max_version`"
-                    )),
-                    Some(Levels { library, .. }) => (has_migration && library < SERVICE_MIGRATIONS)
-                        .then(|| {
-                            format!("{url} has a release or a `max_levels` without migrations")
-                        }),
-                    None => Some(format!("{url} is not connected")),
+        let mut held_back_by = Vec::new();
+        for (id, reads) in others.chain([(self.handle.id(), Some(status.reads))]) {
+            let Some(member) = cluster.member(id) else { continue };
+            let url = member.peer_urls.join(",");
+            held_back_by.push(match reads {
+                Some(Levels { machine, .. }) if machine < needed => {
+                    format!("{url} has version {machine} or is held at it by `max_version`")
                 }
+                Some(Levels { library, .. }) if has_migration && library < SERVICE_MIGRATIONS => {
+                    format!("{url} has a release or a `max_levels` without migrations")
+                }
+                Some(_) => continue,
+                None => format!("{url} is not connected"),
             });
-
-        match lacking.collect::<Vec<_>>() {
-            held_back_by if held_back_by.is_empty() => Error::Refused(ProposeError::NoLeader),
-            held_back_by => Error::Version { needed, held_back_by },
         }
+
+        if held_back_by.is_empty() {
+            return Error::Refused(ProposeError::NoLeader);
+        }
+        Error::Version { needed, held_back_by }
     }
 }
 

@@ -167,8 +167,11 @@ impl<O> Queue<O> {
     }
 
     pub(crate) fn handle(&mut self, number: u64, result: Attempted<O>) {
+        if number == OPEN {
+            return self.handle_open(result);
+        }
+
         let error = match result {
-            _ if number == OPEN => return self.handle_open(result),
             Ok(Outcome::Applied(output) | Outcome::Repeated(output)) => {
                 return self.finish(number, |_| output.ok_or(Error::Answer));
             }
@@ -222,8 +225,7 @@ impl<O> Queue<O> {
             return Vec::new();
         }
 
-        let is_late = |command: &Command<O>| command.deadline <= now;
-        let late = self.numbered.iter().filter(|(_, numbered)| is_late(&numbered.command));
+        let late = self.numbered.iter().filter(|(_, numbered)| numbered.command.deadline <= now);
         for number in late.map(|(number, _)| *number).collect::<Vec<_>>() {
             // Without an attempt, the command lacked a leader, a session, or a place in its window.
             let waited_for = match self.session {
@@ -237,9 +239,10 @@ impl<O> Queue<O> {
             });
         }
 
-        let late: Vec<_> = self.held.extract_if(.., |command| is_late(command)).collect();
+        let late: Vec<_> = self.held.extract_if(.., |command| command.deadline <= now).collect();
         self.bytes -= late.iter().map(Command::cost).sum::<usize>();
-        let commands = self.held.iter().chain(self.numbered.values().map(|it| &it.command));
+        let commands =
+            self.held.iter().chain(self.numbered.values().map(|numbered| &numbered.command));
         self.earliest = commands.map(|command| command.deadline).min();
         late
     }

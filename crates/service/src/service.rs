@@ -76,7 +76,10 @@ use serde::de::DeserializeOwned;
 ///     fn apply(&mut self, command: Command) -> u64 {
 ///         match command {
 ///             Command::Add(step) => self.sum = self.sum.saturating_add(step),
-///             Command::Reset => (self.sum, self.resets) = (0, self.resets + 1),
+///             Command::Reset => {
+///                 self.sum = 0;
+///                 self.resets += 1;
+///             }
 ///         }
 ///         self.sum
 ///     }
@@ -157,7 +160,8 @@ pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
     ///     type Command = String;
     ///     type Output = ();
     ///     const VERSION: u32 = 1;
-    ///     const MIGRATIONS: &[(u32, fn(&mut Self))] = &[(1, |it| it.addresses.extend(it.mail.take()))];
+    ///     const MIGRATIONS: &[(u32, fn(&mut Self))] =
+    ///         &[(1, |contact| contact.addresses.extend(contact.mail.take()))];
     ///
     ///     fn apply(&mut self, address: String) {
     ///         self.addresses.push(address);

@@ -132,7 +132,8 @@ impl<S: Service> Setup<S> {
     /// [`Error::Backup`], which is also returned if the member is running or has no data, or if `path` lies in its
     /// directory.
     pub fn backup(self, path: impl Into<PathBuf>) -> Call<BackupReport> {
-        let (dir, path) = (self.dir, anchored(path.into()));
+        let dir = self.dir;
+        let path = anchored(path.into());
         Call::spawn(move || backup::of_directory::<S>(&dir, &path))
     }
 
@@ -242,7 +243,9 @@ impl<S: Service> Setup<S> {
         let urls: Vec<_> = urls.iter().map(|url| url.as_ref().to_owned()).collect();
         Call::spawn(move || {
             let has_tls = self.tls.is_some();
-            urls.iter().chain([&self.url]).try_for_each(|url| check_url(url, has_tls))?;
+            for url in urls.iter().chain([&self.url]) {
+                check_url(url, has_tls)?;
+            }
 
             let node = self.node.config(self.config);
             let node = match self.tls {

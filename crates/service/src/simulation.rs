@@ -86,7 +86,8 @@ pub fn simulate<S>(
 where
     S: Service<Command: Debug, Output: Debug + PartialEq> + Debug + PartialEq,
 {
-    let (command, invariant) = (Arc::new(command), Arc::new(invariant));
+    let command = Arc::new(command);
+    let invariant = Arc::new(invariant);
     if !invariant(&initial()) {
         let report =
             format!("the invariant does not hold for the initial {}", shown(&initial::<S>()));
@@ -96,21 +97,8 @@ where
     let mut first = None;
     for seed in seeds {
         let history = Arc::new(Mutex::new(History::new(invariant.clone())));
-        let (shared, noting, command) = (history.clone(), history.clone(), command.clone());
-        let member = move || Member { state: initial(), record: 0, history: shared.clone() };
-        let entry = move |n: u64| {
-            let command = command(&mut Rng::with_seed(Rng::with_seed(seed).u64(..) ^ n));
-            codec::encode_command::<S>(&command).map_or_else(
-                |error| {
-                    noting.lock().finding.get_or_insert(refused(&command, &error));
-                    Bytes::new()
-                },
-                |(data, _)| data,
-            )
-        };
-        let run = Simulation::new(seed, member, entry).run_once();
-        let finding = history.lock().finding.take();
-        if let Some(report) = finding.or(run.err().map(|failure| failure.to_string())) {
+        let run = run_seed(seed, &history, Arc::clone(&command));
+        if let Err(report) = run {
             return Err(SimulationError { seed, report });
         }
         first.get_or_insert((seed, history, Instant::now() + CLOCK_STEP));
@@ -119,6 +107,38 @@ where
     let Some((seed, history, due)) = first else { return Ok(()) };
     std::thread::sleep(due.saturating_duration_since(Instant::now()));
     history.lock().replay().map_err(|report| SimulationError { seed, report })
+}
+
+/// Runs one simulated cluster, whose members record their states in `history`.
+fn run_seed<S>(
+    seed: u64,
+    history: &Arc<Mutex<History<S>>>,
+    command: Arc<impl Fn(&mut Rng) -> S::Command + 'static>,
+) -> Result<(), String>
+where
+    S: Service<Command: Debug, Output: Debug + PartialEq> + Debug + PartialEq,
+{
+    let of_members = Arc::clone(history);
+    let member = move || Member { state: initial(), record: 0, history: Arc::clone(&of_members) };
+
+    let of_clients = Arc::clone(history);
+    let entry = move |n: u64| {
+        let command = command(&mut Rng::with_seed(Rng::with_seed(seed).u64(..) ^ n));
+        match codec::encode_command::<S>(&command) {
+            Ok((data, _)) => data,
+            Err(error) => {
+                of_clients.lock().finding.get_or_insert(refused(&command, &error));
+                Bytes::new()
+            }
+        }
+    };
+
+    let run = Simulation::new(seed, member, entry).run_once();
+    let finding = history.lock().finding.take();
+    match finding.or(run.err().map(|failure| failure.to_string())) {
+        Some(report) => Err(report),
+        None => Ok(()),
+    }
 }
 
 fn initial<S: Service>() -> S {
@@ -198,8 +218,8 @@ where
     fn record(&mut self, record: Record<S>) -> Result<usize, String> {
         let number = self.records.len();
         if let Some(answer) = &record.answer {
-            let again =
-                codec::encode_answer(answer, usize::MAX).and_then(|it| codec::decode_answer(&it));
+            let again = codec::encode_answer(answer, usize::MAX)
+                .and_then(|bytes| codec::decode_answer(&bytes));
             survives("answer", answer, again)?;
         }
         self.next.insert((record.parent, record.entry.clone()), number);
@@ -237,10 +257,10 @@ where
                 std::mem::forget(std::mem::take(state)); // even dropping it may overflow the stack
                 return Err(format!("no snapshot can hold the state: {error}"));
             }
-            match (self.invariant)(state) {
-                true => Ok(answer),
-                false => Err(format!("the invariant does not hold for {}", shown(state))),
+            if !(self.invariant)(state) {
+                return Err(format!("the invariant does not hold for {}", shown(state)));
             }
+            Ok(answer)
         });
         catch_unwind(applied).unwrap_or_else(|panic| {
             Err(format!("`apply` or the invariant panics: {}", panic_text(&*panic)))
@@ -254,14 +274,7 @@ where
         let mut entries: Vec<_> = [last].into_iter().chain(earlier).collect();
         entries.reverse();
 
-        let failure = |entries: &[&Bytes]| {
-            let mut state = initial();
-            let mut numbered = (1..).zip(entries);
-            numbered.find_map(|(len, entry)| {
-                Some((len, self.apply(&mut state, len as u64, entry).err()?))
-            })
-        };
-        let Some((_, mut reason)) = failure(&entries) else {
+        let Some((_, mut reason)) = self.first_failure(&entries) else {
             let command = shown_command::<S>(last);
             return format!("`apply` is not deterministic: {command} fails only sometimes");
         };
@@ -272,8 +285,11 @@ where
             while start < entries.len() {
                 let mut fewer = entries.clone();
                 fewer.drain(start..entries.len().min(start + span));
-                match failure(&fewer) {
-                    Some((len, found)) => (entries, reason) = (fewer[..len].to_vec(), found),
+                match self.first_failure(&fewer) {
+                    Some((len, found)) => {
+                        entries = fewer[..len].to_vec();
+                        reason = found;
+                    }
                     None => start += span,
                 }
             }
@@ -286,13 +302,26 @@ where
         format!("{reason}\nafter {} commands, which end with:{lines}", entries.len())
     }
 
+    /// Applies `entries` to the initial state. Returns how many were applied when one failed, and the reason.
+    fn first_failure(&self, entries: &[&Bytes]) -> Option<(usize, String)> {
+        let mut state = initial();
+        for (len, entry) in (1..).zip(entries) {
+            if let Err(reason) = self.apply(&mut state, len as u64, entry) {
+                return Some((len, reason));
+            }
+        }
+        None
+    }
+
     /// Applies every command again, at a later time.
     fn replay(&mut self) -> Result<(), String> {
-        (1..self.records.len()).try_for_each(|number| {
-            let (parent, entry) = (self.records[number].parent, self.records[number].entry.clone());
+        for number in 1..self.records.len() {
+            let parent = self.records[number].parent;
+            let entry = self.records[number].entry.clone();
             let mut state = if parent == 0 { initial() } else { self.restore(parent)? };
-            self.step(parent, &entry, &mut state).map(drop)
-        })
+            self.step(parent, &entry, &mut state)?;
+        }
+        Ok(())
     }
 
     /// Keeps a finding for the report, and ends the run with it.
@@ -393,5 +422,5 @@ fn shown(value: &impl Debug) -> String {
 }
 
 fn shown_command<S: Service<Command: Debug>>(entry: &[u8]) -> String {
-    decode_command::<S>(entry).map_or_else(|error| error.to_string(), |it| shown(&it))
+    decode_command::<S>(entry).map_or_else(|error| error.to_string(), |command| shown(&command))
 }

@@ -83,7 +83,8 @@ impl Waits {
             match (result, resolver.take()) {
                 (Some(result), Some(resolver)) => resolver.resolve(result),
                 (_, waiting) => {
-                    resolver = waiting.filter(|it| it.is_awaited() || turn.has_work_left);
+                    resolver =
+                        waiting.filter(|resolver| resolver.is_awaited() || turn.has_work_left);
                 }
             }
             turn.has_work_left = false;
@@ -98,7 +99,9 @@ impl Waits {
         }
 
         if self.0.thread.get().is_none() {
-            let (inbox, events, end) = (Arc::clone(&self.0), node.subscribe(), node.until_end());
+            let inbox = Arc::clone(&self.0);
+            let events = node.subscribe();
+            let end = node.until_end();
             let thread = thread::Builder::new().name("oarlock-wait".into());
             match thread.spawn(move || run(&inbox, events, end)) {
                 Ok(thread) => self.0.thread.get_or_init(|| thread.thread().clone()),
@@ -126,7 +129,8 @@ fn run(inbox: &Arc<Inbox>, mut events: Subscription, mut end: Pending<NodeEnd, W
             }
         }
         if let Poll::Ready(end) = Pin::new(&mut end).poll(&mut turn.context) {
-            (turn.leads_in, turn.end) = (None, Some(end.unwrap_or(NodeEnd::Stopped)));
+            turn.leads_in = None;
+            turn.end = Some(end.unwrap_or(NodeEnd::Stopped));
         }
 
         let mut new = inbox.new.lock();

@@ -76,8 +76,7 @@ const NIL: u64 = mix(Kind::Nil as u64, 0);
 /// Whether a sequence of this type has the same order on all members. serde presents a `HashSet` like a `Vec`, and a
 /// type may turn its set into a `Vec` while it is serialized. So only the declared type of a value tells.
 fn has_order(declared: &str) -> bool {
-    let outer = |name: &'static str| name.split_inclusive('<').next().unwrap_or(name);
-    let pointers = [type_name::<Box<()>>(), type_name::<std::sync::Arc<()>>()].map(outer);
+    let pointers = [type_name::<Box<()>>(), type_name::<std::sync::Arc<()>>()].map(outer_type);
     let mut name = declared.trim_start_matches('&');
     while let Some(inner) = pointers.iter().find_map(|pointer| name.strip_prefix(pointer)) {
         name = inner;
@@ -85,7 +84,12 @@ fn has_order(declared: &str) -> bool {
 
     let lists =
         [type_name::<Vec<()>>(), type_name::<VecDeque<()>>(), type_name::<LinkedList<()>>()];
-    name.starts_with('[') || lists.iter().any(|list| name.starts_with(outer(list)))
+    name.starts_with('[') || lists.iter().any(|list| name.starts_with(outer_type(list)))
+}
+
+/// A type's name up to and including its first `<`.
+fn outer_type(name: &str) -> &str {
+    name.split_inclusive('<').next().unwrap_or(name)
 }
 
 /// Whether `T` is an `Arc` around a lock of the standard library or of `parking_lot`, whose content clones share. Few
@@ -137,11 +141,10 @@ impl<'w, 'o> Walker<'w, 'o> {
         if self.levels == MAX_LEVELS {
             return Err(CodecError::TooDeep { limit: MAX_LEVELS });
         }
-        let (depth, levels) = (self.depth, self.levels + 1);
         value.serialize(Walker {
             walk: self.walk,
-            depth,
-            levels,
+            depth: self.depth,
+            levels: self.levels + 1,
             field,
             type_name: type_name::<T>(),
             is_in_lock: self.is_in_lock || is_shared_lock::<T>(),
@@ -157,10 +160,10 @@ impl<'w, 'o> Walker<'w, 'o> {
     #[inline]
     fn nest(mut self) -> Result<Self, CodecError> {
         self.depth += 1;
-        match self.depth > self.walk.max_depth {
-            true => Err(CodecError::TooDeep { limit: self.walk.max_depth }), // it could not be decoded (V3)
-            false => Ok(self),
+        if self.depth > self.walk.max_depth {
+            return Err(CodecError::TooDeep { limit: self.walk.max_depth }); // it could not be decoded (V3)
         }
+        Ok(self)
     }
 
     #[inline]

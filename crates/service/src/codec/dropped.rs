@@ -35,18 +35,31 @@ pub(crate) struct Findings {
 /// Whether two encodings differ at most in the order within their arrays and maps. Both must be nested within the
 /// limit.
 pub(crate) fn has_same_content(mut one: &[u8], mut other: &[u8]) -> bool {
-    fn hash(rest: &mut &[u8]) -> Option<u64> {
-        let all = *rest;
-        let (parts, width) = match token(rest)? {
-            Token::Array(len) => (len, 1),
-            Token::Map(len) => (len, 2),
-            _ => (0, 0),
-        };
-        let head = XxHash3_64::oneshot(&all[..all.len() - rest.len()]);
-        let mut part = || (0..width).try_fold(head, |before, _| Some(mix(before, hash(rest)?)));
-        (0..parts).try_fold(head, |sum, _| Some(sum.wrapping_add(part()?)))
+    if one == other {
+        return true;
     }
-    one == other || one.len() == other.len() && hash(&mut one) == hash(&mut other)
+    one.len() == other.len() && unordered_hash(&mut one) == unordered_hash(&mut other)
+}
+
+/// Takes one value, and hashes it without regard to the order of elements and pairs.
+fn unordered_hash(rest: &mut &[u8]) -> Option<u64> {
+    let all = *rest;
+    let (parts, width) = match token(rest)? {
+        Token::Array(len) => (len, 1),
+        Token::Map(len) => (len, 2),
+        _ => (0, 0),
+    };
+    let head = XxHash3_64::oneshot(&all[..all.len() - rest.len()]);
+
+    let mut sum = head;
+    for _ in 0..parts {
+        let mut part = head;
+        for _ in 0..width {
+            part = mix(part, unordered_hash(rest)?);
+        }
+        sum = sum.wrapping_add(part);
+    }
+    Some(sum)
 }
 
 /// Compares `stored` with `again`, the encoding of what it decodes to. Both must be nested within the limit.
@@ -57,16 +70,15 @@ pub(crate) fn find(
     removed: &[&str],
     decodes_the_same: &dyn Fn(&[u8]) -> bool,
 ) -> Findings {
-    let (trials, findings) = (HashMap::new(), Findings::default());
     let mut search = Search {
         stored,
         again,
         removed,
         decodes_the_same,
-        trials,
+        trials: HashMap::new(),
         value_trials: HashSet::new(),
         field: None,
-        findings,
+        findings: Findings::default(),
     };
     search.compare(stored, again);
 
@@ -120,14 +132,11 @@ impl<'a> Search<'a> {
     }
 
     fn compare_maps(&mut self, stored: &[Pair<'a>], again: &[Pair<'a>]) -> Option<()> {
-        let (old, new): (HashSet<_>, HashMap<_, _>) =
-            (stored.iter().map(|pair| pair.0).collect(), again.iter().copied().collect());
+        let old: HashSet<_> = stored.iter().map(|(key, _)| *key).collect();
+        let new: HashMap<_, _> = again.iter().copied().collect();
         let added: Vec<_> =
             again.iter().filter(|pair| !old.contains(pair.0)).take(MAX_NEW_NAMES).collect();
-        let hashes = |pairs: &[Pair<'_>]| {
-            pairs.iter().map(|it| XxHash3_64::oneshot(it.0)).fold(0, u64::wrapping_add)
-        };
-        let shapes = [stored, again].map(hashes);
+        let shapes = [shape(stored), shape(again)];
 
         let outer = self.field;
         let compared = stored.iter().try_for_each(|&(key, value)| {
@@ -136,35 +145,42 @@ impl<'a> Search<'a> {
                 return self.compare(value, other);
             }
 
-            let kind = token(&mut &*value)?;
-            if let Token::Text(name) = token(&mut &*key)?
-                && !self.is_read((key, value), shapes, !added.is_empty())
-            {
-                let is_empty = matches!(
-                    kind,
-                    Token::Nil
-                        | Token::Array(0)
-                        | Token::Map(0)
-                        | Token::Text([])
-                        | Token::Bytes([])
-                );
-                if !is_empty && !self.removed.iter().any(|removed| removed.as_bytes() == name) {
-                    let name = String::from_utf8_lossy(name).escape_debug().collect();
-                    self.findings.dropped.get_or_insert(name);
-                }
-                return Some(());
-            }
-
-            if added.iter().any(|(new_key, other)| self.is_lost(value, other, new_key)) {
-                return Some(());
-            }
-            let alike =
-                added.iter().find(|pair| token(&mut &*pair.1) == Some(kind)).or(added.first());
-            let (other_key, other) = alike.map_or_else(Pair::default, |pair| **pair);
-            self.compare(key, other_key).and_then(|()| self.compare(value, other))
+            self.compare_missing((key, value), shapes, &added)
         });
         self.field = outer;
         compared
+    }
+
+    /// Examines a stored pair whose key the new encoding lacks. `added` are the pairs that only the new encoding has.
+    fn compare_missing(
+        &mut self,
+        (key, value): Pair<'a>,
+        shapes: [u64; 2],
+        added: &[&Pair<'a>],
+    ) -> Option<()> {
+        let kind = token(&mut &*value)?;
+        if let Token::Text(name) = token(&mut &*key)?
+            && !self.is_read((key, value), shapes, !added.is_empty())
+        {
+            if !kind.is_empty() && !self.is_removed(name) {
+                let name = String::from_utf8_lossy(name).escape_debug().collect();
+                self.findings.dropped.get_or_insert(name);
+            }
+            return Some(());
+        }
+
+        if added.iter().any(|(new_key, other)| self.is_lost(value, other, new_key)) {
+            return Some(());
+        }
+
+        let alike = added.iter().find(|pair| token(&mut &*pair.1) == Some(kind)).or(added.first());
+        let (other_key, other) = alike.map_or_else(Pair::default, |pair| **pair);
+        self.compare(key, other_key)?;
+        self.compare(value, other)
+    }
+
+    fn is_removed(&self, name: &[u8]) -> bool {
+        self.removed.iter().any(|removed| removed.as_bytes() == name)
     }
 
     /// Whether less has come back of a stored value, and decoding that makes no difference. `new_key` tells apart the
@@ -180,13 +196,13 @@ impl<'a> Search<'a> {
             _ => b"",
         };
 
-        if is_less
-            && !self.removed.iter().any(|removed| removed.as_bytes() == name)
-            && self.value_trials.len() < MAX_TRIALS / 4
-            && self.value_trials.insert(([name, new_key], [stored[0], again[0]]))
-            && self.decodes_the_same_with(stored, again)
-        {
-            self.findings.dropped = Some(String::from_utf8_lossy(name).escape_debug().collect());
+        let may_try = is_less && !self.is_removed(name) && self.value_trials.len() < MAX_TRIALS / 4;
+        if may_try {
+            let is_untried = self.value_trials.insert(([name, new_key], [stored[0], again[0]]));
+            if is_untried && self.decodes_the_same_with(stored, again) {
+                self.findings.dropped =
+                    Some(String::from_utf8_lossy(name).escape_debug().collect());
+            }
         }
         self.findings.dropped.is_some()
     }
@@ -201,29 +217,38 @@ impl<'a> Search<'a> {
     fn is_read(&mut self, (key, value): Pair<'a>, shapes: [u64; 2], has_new_field: bool) -> bool {
         if let Some(is_read) = self.trials.get(&(key, shapes)) {
             return *is_read;
-        } else if self.trials.len() == MAX_TRIALS {
+        }
+        if self.trials.len() == MAX_TRIALS {
             return true;
         }
 
         let is_read = !self.decodes_the_same_with(value, REPLACEMENT);
         self.findings.has_alias |=
-            is_read && has_new_field && !self.again.windows(key.len()).any(|it| it == key);
+            is_read && has_new_field && !self.again.windows(key.len()).any(|window| window == key);
         self.trials.insert((key, shapes), is_read);
         is_read
     }
+}
+
+/// A hash of a map's keys, in any order.
+fn shape(pairs: &[Pair<'_>]) -> u64 {
+    pairs.iter().map(|(key, _)| XxHash3_64::oneshot(key)).fold(0, u64::wrapping_add)
 }
 
 /// Whether a stored number has come back as the nearest float, and that has another value.
 #[expect(clippy::float_cmp, reason = "any difference is a loss")]
 fn is_rounded(stored: &[u8], again: &[u8]) -> bool {
     use rmp::decode::{read_f32, read_f64, read_int};
-    let (whole, wide) = (read_int::<i128, _>(&mut &*stored).ok(), read_f64(&mut &*stored).ok());
+    let whole = read_int::<i128, _>(&mut &*stored).ok();
+    let wide = read_f64(&mut &*stored).ok();
     match (read_f32(&mut &*again), read_f64(&mut &*again)) {
         (Ok(again), _) => {
-            whole.is_some_and(|it| it as f32 == again && it != again as i128)
-                || wide.is_some_and(|it| it as f32 == again && it != f64::from(again))
+            whole.is_some_and(|whole| whole as f32 == again && whole != again as i128)
+                || wide.is_some_and(|wide| wide as f32 == again && wide != f64::from(again))
         }
-        (_, Ok(again)) => whole.is_some_and(|it| it as f64 == again && it != again as i128),
+        (_, Ok(again)) => {
+            whole.is_some_and(|whole| whole as f64 == again && whole != again as i128)
+        }
         _ => false,
     }
 }
@@ -234,7 +259,8 @@ fn pairs(mut rest: &[u8], len: u64) -> Option<Vec<Pair<'_>>> {
 
 /// Takes one value, with all that it contains.
 fn split_value<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let (all, mut missing) = (*rest, 1_u64);
+    let all = *rest;
+    let mut missing = 1_u64;
     while missing > 0 {
         missing -= 1;
         match token(rest)? {
@@ -256,6 +282,12 @@ enum Token<'a> {
     /// The number of pairs that follow.
     Map(u64),
     Other,
+}
+
+impl Token<'_> {
+    const fn is_empty(self) -> bool {
+        matches!(self, Self::Nil | Self::Array(0) | Self::Map(0) | Self::Text([]) | Self::Bytes([]))
+    }
 }
 
 fn token<'a>(rest: &mut &'a [u8]) -> Option<Token<'a>> {

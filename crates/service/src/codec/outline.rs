@@ -36,7 +36,8 @@ impl Outline {
     }
 
     pub(super) fn child(&mut self, parent: Field, name: &str) -> Option<Field> {
-        let (new, children) = (self.nodes.len(), &self.nodes[parent].children);
+        let new = self.nodes.len();
+        let children = &self.nodes[parent].children;
         if let Some(child) = children.iter().find(|child| self.nodes[**child].name == name) {
             return Some(*child);
         }

@@ -59,43 +59,61 @@ where
     Old: Service<Command: Debug>,
     New: Service<Command: Debug> + Debug + PartialEq,
 {
-    seeds.into_iter().try_for_each(|seed| {
+    for seed in seeds {
         let run = AssertUnwindSafe(|| {
-            if New::VERSION <= Old::VERSION {
-                return Err(format!("the new `Service::VERSION` must be above {}", Old::VERSION));
-            }
-            check_removed_migrations::<Old, New>()?;
-
-            let (rng, mut log) = (&mut Rng::with_seed(seed), migrations::<Old>(0));
-            for _ in 0..rng.usize(..=COMMANDS) {
-                log.push(Logged::of::<Old>(&old_command(rng))?.0);
-            }
-
-            let first_upgrade = log.len();
-            for _ in 0..rng.usize(..=COMMANDS) {
-                let (entry, needed) = match rng.bool() {
-                    true => Logged::of::<Old>(&old_command(rng))?,
-                    false => Logged::of::<New>(&new_command(rng))?,
-                };
-                log.extend((needed <= Old::VERSION).then_some(entry));
-            }
-
-            let member = until_rise::<Old, New>(&log, first_upgrade)?;
-
-            // A command of an old member may be committed between the rise and the migrations.
-            let rise = log.len();
-            log.push(Logged::of::<Old>(&old_command(rng))?.0);
-            log.extend(migrations::<New>(Old::VERSION));
-            let migrated = log.len();
-            for _ in 0..COMMANDS {
-                log.push(Logged::of::<New>(&new_command(rng))?.0);
-            }
-            after_rise(member, &log, rise..migrated, &invariant)
+            run_upgrade::<Old, New>(seed, &old_command, &new_command, &invariant)
         });
-        let report = catch_unwind(run)
+        let result = catch_unwind(run)
             .unwrap_or_else(|panic| Err(format!("the service panics: {}", panic_text(&*panic))));
-        report.map_err(|report| SimulationError { seed, report })
-    })
+        result.map_err(|report| SimulationError { seed, report })?;
+    }
+    Ok(())
+}
+
+fn run_upgrade<Old, New>(
+    seed: u64,
+    old_command: &impl Fn(&mut Rng) -> Old::Command,
+    new_command: &impl Fn(&mut Rng) -> New::Command,
+    invariant: &impl Fn(&New) -> bool,
+) -> Result<(), String>
+where
+    Old: Service<Command: Debug>,
+    New: Service<Command: Debug> + Debug + PartialEq,
+{
+    if New::VERSION <= Old::VERSION {
+        return Err(format!("the new `Service::VERSION` must be above {}", Old::VERSION));
+    }
+    check_removed_migrations::<Old, New>()?;
+
+    let rng = &mut Rng::with_seed(seed);
+    let mut log = migrations::<Old>(0);
+    for _ in 0..rng.usize(..=COMMANDS) {
+        log.push(Logged::of::<Old>(&old_command(rng))?.0);
+    }
+
+    let first_upgrade = log.len();
+    for _ in 0..rng.usize(..=COMMANDS) {
+        let (entry, needed) = if rng.bool() {
+            Logged::of::<Old>(&old_command(rng))?
+        } else {
+            Logged::of::<New>(&new_command(rng))?
+        };
+        if needed <= Old::VERSION {
+            log.push(entry);
+        }
+    }
+
+    let member = until_rise::<Old, New>(&log, first_upgrade)?;
+
+    // A command of an old member may be committed between the rise and the migrations.
+    let rise = log.len();
+    log.push(Logged::of::<Old>(&old_command(rng))?.0);
+    log.extend(migrations::<New>(Old::VERSION));
+    let migrated = log.len();
+    for _ in 0..COMMANDS {
+        log.push(Logged::of::<New>(&new_command(rng))?.0);
+    }
+    after_rise(member, &log, rise..migrated, invariant)
 }
 
 /// Fails unless `New` has or names each migration that `Old` has or names (V12).
@@ -121,23 +139,18 @@ impl Logged {
     fn of<S: Service<Command: Debug>>(command: &S::Command) -> Result<(Self, u32), String> {
         let (data, needed) =
             codec::encode_command::<S>(command).map_err(|error| super::refused(command, &error))?;
-        Ok((
-            Self {
-                data,
-                shown: format!("the command {} of version {}", shown(command), S::VERSION),
-            },
-            needed,
-        ))
+        let shown = format!("the command {} of version {}", shown(command), S::VERSION);
+        Ok((Self { data, shown }, needed))
     }
 }
 
 fn migrations<S: Service>(after: u32) -> Vec<Logged> {
-    let versions = S::MIGRATIONS.iter().map(|it| it.0).filter(|version| *version > after);
-    let logged = |version| Logged {
+    let versions = S::MIGRATIONS.iter().map(|(version, _)| *version);
+    let entries = versions.filter(|version| *version > after).map(|version| Logged {
         data: codec::encode_migration::<S>(version),
         shown: format!("migration {version}"),
-    };
-    versions.map(logged).collect()
+    });
+    entries.collect()
 }
 
 /// Returns a member at the end of `log`, which all others equal.
@@ -145,7 +158,8 @@ fn until_rise<Old: Service, New: Service + Debug + PartialEq>(
     log: &[Logged],
     first_upgrade: usize,
 ) -> Result<Member<New>, String> {
-    let (end, level) = (log.len(), Old::VERSION);
+    let end = log.len();
+    let level = Old::VERSION;
     let mut old = Member::<Old>::new(level);
     // An earlier migration may be gone from the new program, and then no member replays it.
     let start = Old::MIGRATIONS.len();
@@ -217,12 +231,13 @@ impl<S: Service> Member<S> {
     }
 
     fn apply(&mut self, log: &[Logged], range: Range<usize>) -> Result<(), String> {
-        range.into_iter().try_for_each(|at| {
+        for at in range {
             let applied = self.machine.apply(&Committed::new(at as u64 + 1, 1, &log[at].data));
-            applied.map(drop).map_err(|error| {
+            applied.map_err(|error| {
                 format!("version {} ends at {}: {error}", S::VERSION, log[at].shown)
-            })
-        })
+            })?;
+        }
+        Ok(())
     }
 
     /// A member with the program `T`, which has loaded this one's snapshot.
@@ -247,7 +262,8 @@ impl<S: Service> Member<S> {
     where
         S: Debug + PartialEq,
     {
-        let (one, other) = (self.state(), other.state());
+        let one = self.state();
+        let other = other.state();
         if is_same(&one, &other) {
             return Ok(());
         }
