@@ -142,7 +142,8 @@ fn restore<M: StateMachine>(machine: &mut M, at: SnapshotId, content: &[u8]) {
 }
 
 fn same_commands_same_state<F: MachineFixture>(fixture: &mut F) {
-    let (mut one, mut other) = (fixture.create(), fixture.create());
+    let mut one = fixture.create();
+    let mut other = fixture.create();
     for n in 0..SOME {
         apply(fixture, &mut one, n, n + 1);
         apply(fixture, &mut other, n, n + 1);
@@ -158,7 +159,8 @@ fn same_commands_same_state<F: MachineFixture>(fixture: &mut F) {
 }
 
 fn a_command_without_output_does_the_same<F: MachineFixture>(fixture: &mut F) {
-    let (mut heard, mut unheard) = (fixture.create(), fixture.create());
+    let mut heard = fixture.create();
+    let mut unheard = fixture.create();
     for n in 0..SOME {
         apply(fixture, &mut heard, n, n + 1);
 
@@ -182,7 +184,8 @@ fn a_snapshot_holds_the_whole_state<F: MachineFixture>(fixture: &mut F) {
 
 fn an_empty_state_can_be_snapshotted<F: MachineFixture>(fixture: &mut F) {
     let content = snapshot(&mut fixture.create());
-    let (mut restored, empty) = (fixture.create(), fixture.create());
+    let mut restored = fixture.create();
+    let empty = fixture.create();
     restore(&mut restored, at(0), &content);
     assert_eq!(fixture.state(&restored), fixture.state(&empty));
 }

@@ -19,6 +19,20 @@ fn flush(machine: &mut impl StateMachine, index: u64) {
     machine.flush(index).unwrap_or_else(|error| panic!("the flush at {index}: {error}"));
 }
 
+/// The machine after `commands` commands, flushed if it keeps its own data.
+fn flushed_after<F: MachineFixture>(fixture: &mut F, commands: u64) -> F::Machine {
+    let mut machine = after(fixture, commands);
+    if machine.keeps_own_data() {
+        flush(&mut machine, at(commands).index);
+    }
+    machine
+}
+
+/// Stands for a restart that does not happen.
+fn keep_running<F: MachineFixture>(_: &mut F, machine: F::Machine) -> Option<F::Machine> {
+    Some(machine)
+}
+
 /// The state must be that after exactly the commands up to the stored index, which must be at least `flushed`.
 fn assert_consistent<F: MachineFixture>(fixture: &mut F, machine: &F::Machine, flushed: u64) {
     let stored = machine.applied_index();
@@ -29,15 +43,7 @@ fn assert_consistent<F: MachineFixture>(fixture: &mut F, machine: &F::Machine, f
 
 /// Compares a machine only with itself, before and after another one has worked, so that its own faults do not show.
 pub(super) fn machines_share_no_data<F: MachineFixture>(fixture: &mut F) {
-    let flushed_after = |fixture: &mut F, commands| {
-        let mut machine = after(fixture, commands);
-        if machine.keeps_own_data() {
-            flush(&mut machine, at(commands).index);
-        }
-        machine
-    };
-    let keep_running = |_: &mut F, machine| Some(machine);
-    for restart in [keep_running, F::reopen, F::crash] {
+    for restart in [keep_running::<F>, F::reopen, F::crash] {
         let machine = flushed_after(fixture, FEW);
         let keeps_own_data = machine.keeps_own_data();
         let Some(machine) = restart(fixture, machine) else { continue };
@@ -96,7 +102,8 @@ pub(super) fn a_restore_stores_its_index<F: MachineFixture>(fixture: &mut F) {
         flush(&mut machine, index);
         assert_eq!(machine.applied_index(), index, "the index after a restore and a flush");
 
-        let (mut machine, empty) = (fixture.create(), fixture.create());
+        let mut machine = fixture.create();
+        let empty = fixture.create();
         restore(&mut machine, SnapshotId { index, term: 1 }, &content);
         let reopened = fixture.reopen(machine);
         if let Some(machine) = reopened.filter(|new| fixture.state(new) != fixture.state(&empty)) {
