@@ -82,6 +82,7 @@ impl Connection {
             local.call(|handler| handler.refused(to, &refusal));
             return None;
         }
+
         let hello = remote.call(|handler| handler.hello(ours.id))?;
         ours.check_acceptor(theirs.cluster, theirs.id, to).ok()?;
         local.call(|handler| handler.admit(&PeerInfo::from_identity(theirs, hello)))?.ok()?;
@@ -148,6 +149,7 @@ impl CheckedContent<'_> {
         self.check_connection()?;
         let count = self.content.read(buffer).map_err(SnapshotSendError::Content)?;
         self.read += count as u64;
+
         let Self { declared, read, .. } = *self;
         let ends_early = count == 0 && !buffer.is_empty() && read < declared;
         if declared != SnapshotEnvelope::UNKNOWN_LEN && (ends_early || read > declared) {
@@ -217,6 +219,7 @@ impl Peer {
                 }
                 *self.active_since.lock() = None;
             }
+
             queue.try_iter().take(QUEUE_LEN).for_each(drop);
             local.call(|handler| handler.unreachable(self.id));
             thread::sleep(RETRY_INTERVAL);
@@ -275,6 +278,7 @@ impl Transport for ChannelTransport {
         if self.local.is_paused.load(SeqCst) {
             return outcome.report(Err(SnapshotSendError::Paused));
         }
+
         // A thread and a connection of its own, so that heartbeats pass the snapshot.
         let (network, local) = (self.network.clone(), Arc::clone(&self.local));
         thread::spawn(move || {
@@ -296,6 +300,7 @@ impl Transport for ChannelTransport {
             _ if !self.local.is_running() => return Err(PeerError::Stopped),
             _ => {}
         }
+
         self.peers.lock().entry(id).or_insert_with(|| {
             let (queue, queued) = sync_channel(QUEUE_LEN);
             let (active_since, has_overflowed, is_removed) = Default::default();

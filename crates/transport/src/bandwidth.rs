@@ -49,6 +49,7 @@ impl Bandwidth {
         let Some(rate) = bytes_per_second.map(NonZeroU64::get) else {
             return Reservation { bytes: wanted, due: now, bytes_per_second };
         };
+
         let most = usize::try_from(rate / RESERVATIONS_PER_SECOND).unwrap_or(usize::MAX);
         let bytes = wanted.min(most.max(1));
         let earliest = now.checked_sub(MAX_CREDIT).unwrap_or(now);

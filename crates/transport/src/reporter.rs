@@ -47,11 +47,13 @@ impl Reporter {
             if state.stopped {
                 return;
             }
+
             let peers = std::mem::take(&mut state.unreachable);
             drop(state);
             for peer in peers {
                 handler.unreachable(peer);
             }
+
             let mut state = self.state.lock();
             if !state.stopped {
                 let _ = self.wake.wait_for(&mut state, REPORT_INTERVAL);

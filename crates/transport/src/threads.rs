@@ -57,6 +57,7 @@ impl Threads {
         let label = name.clone();
         // The new thread registers itself. Until then, the entry of the calling thread keeps `stop` waiting.
         let Some(parent) = self.enter(&name) else { return Err(io::ErrorKind::Interrupted.into()) };
+
         let (ready, registered) = std::sync::mpsc::sync_channel::<()>(1);
         thread::Builder::new().name(name).spawn(move || {
             let guard = threads.enter(&label);
@@ -65,6 +66,7 @@ impl Threads {
                 log::error!("the transport's thread {label} has panicked, and {after_panic}");
             }
         })?;
+
         let _ = registered.recv(); // an error means that the thread has ended already
         drop(parent);
         Ok(())

@@ -214,6 +214,7 @@ pub(crate) fn append_frame(
 fn begin_frame<P: AsRef<[u8]>>(kind: Kind, head: &[u8], payloads: &[P], out: &mut Vec<u8>) -> bool {
     // Every other number is smaller than the body's length, except the number of empty payloads.
     let Some(len) = body_len(head, payloads) else { return false };
+
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&len.to_be_bytes());
     out.extend_from_slice(&[kind as u8, 0, 0, 0]);
@@ -255,11 +256,13 @@ impl Header {
             u64::from(u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]))
         };
         let (len, head, payloads) = (number(4), number(12), number(16));
+
         // Reserved for the Raft group of an envelope. Only group 0 exists.
         if bytes[9..12] != [0; 3] {
             return Err(FrameError::Malformed("a frame for another group than 0"));
         }
         let kind = Kind::from_code(bytes[8]).ok_or(FrameError::Malformed("unknown kind"))?;
+
         if len > limits.body as u64 {
             return Err(FrameError::Oversize { len, limit: limits.body as u64 });
         }
@@ -272,6 +275,7 @@ impl Header {
         if head + 4 * payloads > len {
             return Err(FrameError::Malformed("the parts are longer than the whole"));
         }
+
         // All three fit into `usize`, because they are within the limits.
         Ok(Self {
             kind,
@@ -296,6 +300,7 @@ pub(crate) fn read_header(
             Err(error) => return Err(error.into()),
         }
     }
+
     let mut bytes = [0; HEADER_LEN];
     reader.read_exact(&mut bytes)?;
     Header::parse(bytes, limits)
@@ -310,12 +315,14 @@ pub(crate) fn read_body(
 ) -> Result<(Bytes, Vec<Bytes>), FrameError> {
     let mut body = Vec::with_capacity(header.len.min(INITIAL_CAPACITY));
     read_up_to(reader, &mut body, 4 * header.payloads)?;
+
     // The checksum can only be verified at the frame's end. With a damaged length, that end might lie minutes of small
     // frames ahead, so the length is first compared with those of the parts.
     let parts = payload_lens(&body).map(u64::from).sum::<u64>() + (body.len() + header.head) as u64;
     if parts != header.len as u64 {
         return Err(FrameError::Malformed("the parts do not add up to the whole"));
     }
+
     read_up_to(reader, &mut body, header.len)?;
     let mut hasher = key.next();
     hasher.update(&header.bytes[4..]);
@@ -323,6 +330,7 @@ pub(crate) fn read_body(
     if hasher.finalize().to_be_bytes() != header.bytes[..4] {
         return Err(FrameError::Checksum);
     }
+
     let mut body = Bytes::from(body);
     let lens = body.split_to(4 * header.payloads);
     let head = body.split_to(header.head);

@@ -67,6 +67,7 @@ pub(crate) enum PrefaceError {
 pub(crate) fn check_preface(bytes: &[u8; PREFACE_LEN]) -> Result<(), PrefaceError> {
     const HTTP: [&[u8]; 9] =
         [b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"OPTI", b"PATC", b"PRI * ", b"HTTP/"];
+
     let name = PREFACE_LEN - 1;
     if bytes[..name] == PREFACE_PREFIX {
         let theirs = bytes[name];
@@ -78,6 +79,7 @@ pub(crate) fn check_preface(bytes: &[u8; PREFACE_LEN]) -> Result<(), PrefaceErro
             })),
         };
     }
+
     let stranger = if HTTP.iter().any(|start| bytes.starts_with(start)) {
         Stranger::Http
     } else if bytes.starts_with(&[0x16, 0x03]) || bytes.starts_with(&[0x15, 0x03]) {

@@ -75,8 +75,10 @@ impl MemTransport {
         if endpoint.handler.set(handler).is_err() {
             return;
         }
+
         let id = endpoint.identity.id;
         endpoint.net.state.lock().endpoints.insert(id, Arc::clone(endpoint));
+
         let delivering = Arc::clone(endpoint);
         let delivery =
             endpoint.threads.spawn_lasting(format!("mem-{id:x}"), move || delivering.deliver());
@@ -109,6 +111,7 @@ impl Transport for MemTransport {
         let outcome = SnapshotCompletion::new(done);
         let endpoint = &self.endpoint;
         let to = envelope.to;
+
         if endpoint.threads.is_stopping() {
             return outcome.report(Err(SnapshotSendError::Stopped));
         }
@@ -121,6 +124,7 @@ impl Transport for MemTransport {
         let Some(permit) = endpoint.in_flight.begin(to) else {
             return outcome.report(Err(SnapshotSendError::Busy));
         };
+
         let sending = Arc::clone(endpoint);
         let name = format!("mem-snap-{to:x}");
         // If no thread can be created, the closure is dropped, and dropping `outcome` reports the failure.
@@ -314,6 +318,7 @@ impl Endpoint {
         if self.is_paused() || self.threads.is_stopping() || self.handler.get().is_none() {
             return self.counters.peer(to, |peer| peer.dropped += 1);
         }
+
         let bytes = envelope.content_len() as u64;
         let taken = self.net.reach(from, to).is_some_and(|remote| {
             remote.enqueue(self, envelope, &self.net.draw_deliveries(from, to))
@@ -341,6 +346,7 @@ impl Endpoint {
         if inbox.undelivered.len() >= MAX_UNDELIVERED || self.threads.is_stopping() {
             return false;
         }
+
         for (delay, overtaken) in deliveries {
             let mut due = now + *delay;
             if !overtaken {
@@ -361,6 +367,7 @@ impl Endpoint {
             };
             inbox.undelivered.push(Reverse(arrival));
         }
+
         drop(inbox);
         self.wake.notify_one();
         true
@@ -375,6 +382,7 @@ impl Endpoint {
                 redial =
                     Instant::now() + if unconnected { REDIAL_INTERVAL } else { IDLE_POLL_INTERVAL };
             }
+
             let mut inbox = self.inbox.lock();
             let now = Instant::now();
             match inbox.undelivered.peek() {
@@ -454,6 +462,7 @@ impl Endpoint {
         let (Some(ours), Some(theirs)) = (self.handler.get(), remote.handler.get()) else {
             return Err(NotConnected::Unreachable);
         };
+
         let (dials, accepts) = (&self.identity, &remote.identity);
         accepts
             .check_dialler(dials.cluster, dials.id, accepts.id)
@@ -498,6 +507,7 @@ impl Endpoint {
             return;
         }
         let Some(handler) = self.handler.get() else { return };
+
         let bytes = payloads.iter().fold(head.len(), |sum, payload| sum + payload.len()) as u64;
         self.counters.peer(id, |peer| {
             peer.received_frames += 1;
@@ -513,6 +523,7 @@ impl Endpoint {
         log::debug!("ignored a faulty message from member {id:x}: {fault}");
         self.counters.update(|stats| increment(&mut stats.faults, fault.label()));
         self.counters.peer(id, |peer| peer.faults += 1);
+
         let mut inbox = self.inbox.lock();
         let Some((_, faulty_messages)) = inbox.admitted.get_mut(&id) else { return };
         *faulty_messages += 1;
@@ -550,11 +561,13 @@ impl Endpoint {
                 state.endpoints.remove(&id);
             }
             drop(state);
+
             self.reporter.stop();
             // Takes the lock, so that the delivery thread is either waiting or will notice the stop.
             drop(self.inbox.lock());
             self.wake.notify_all();
         }
+
         let left = self.threads.wait(Instant::now() + STOP_TIMEOUT);
         if !left.is_empty() {
             log::warn!(

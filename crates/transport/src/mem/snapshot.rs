@@ -25,6 +25,7 @@ pub(super) fn send(
         id: to,
         source: io::ErrorKind::ConnectionRefused.into(),
     };
+
     if from.threads.sleep(from.net.delay(id, to)) {
         return Err(SnapshotSendError::Stopped);
     }
@@ -40,6 +41,7 @@ pub(super) fn send(
     if remote.is_paused() {
         return Err(SnapshotSendError::Refused(Refusal::Busy));
     }
+
     let (handler, guard) = remote.enter_handler("mem-snapshot").ok_or_else(unreachable)?;
     let _receiving = remote.counters.raise(id, |peer| &mut peer.snapshots_receiving);
     let mut content = Content {
@@ -56,6 +58,7 @@ pub(super) fn send(
     }
     let result = deliver(&**handler, id, head, len, &mut content);
     drop(guard);
+
     remote.counters.peer(id, |peer| match result {
         Ok(()) => peer.snapshots_received += 1,
         Err(_) => peer.snapshots_refused += 1,

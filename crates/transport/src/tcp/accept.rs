@@ -69,6 +69,7 @@ fn begin(shared: &Arc<TransportState>, stream: TcpStream, from: SocketAddr, acce
         return;
     }
     shared.counters.update(|stats| stats.accepted += 1);
+
     let stream = Arc::new(Wire::new(stream));
     let max = shared.options.max_half_open;
     let Some(half_open) = shared.half_open.enter(from.ip(), Some(Arc::clone(&stream)), max) else {
@@ -81,6 +82,7 @@ fn begin(shared: &Arc<TransportState>, stream: TcpStream, from: SocketAddr, acce
         }
         return;
     };
+
     let serving = Arc::clone(shared);
     let spawned = shared.threads.spawn("oarlock-in".into(), move || {
         serve(&serving, &stream, from, accepts, half_open);
@@ -131,6 +133,7 @@ fn serve(
     if stream.set_nodelay().and(stream.set_write_timeout(write_timeout)).is_err() {
         return; // the other side has closed it
     }
+
     let deadline = Instant::now() + shared.options.handshake_timeout;
     let reader = || TimedReader::reader(Arc::clone(stream), deadline);
     let greeted = encrypt(shared, stream, accepts, deadline)
@@ -188,6 +191,7 @@ fn greet(
         PrefaceError::Stranger(stranger) => HelloError::Stranger(stranger),
         PrefaceError::Refused(refusal) => HelloError::Refused(0, refusal),
     })?;
+
     let header = read_header(&mut reader, FrameLimits::HANDSHAKE)?;
     if header.kind != Kind::Hello {
         return Err(HelloError::Frame(FrameError::Malformed("expected a hello")));
@@ -209,6 +213,7 @@ fn greet(
     }
     shared.identity.check_dialler(theirs.cluster, from, theirs.to).map_err(refused)?;
     theirs.check_group().map_err(refused)?;
+
     let admit = || {
         if let Some(secure) = stream.secure() {
             shared.check_certificate(secure, from, &theirs.urls)?;
@@ -236,6 +241,7 @@ fn greet(
     if shared.removals.load(Ordering::Acquire) != removals {
         admit().map_err(refused)?;
     }
+
     shared.counters.admit_peer(from);
     let opens_reverse = theirs.opens_reverse && purpose == Purpose::Lane(Lane::Message);
     guard.set_opens_reverse(opens_reverse);
@@ -270,6 +276,7 @@ fn accept_reverse(
     let busy = || HelloError::Refused(theirs.from, Refusal::Busy);
     let permit = ConnectionPermit::admitted(shared).ok_or_else(busy)?;
     let accepted = Accepted::take(shared, theirs.from, purpose, stream).ok_or_else(busy)?;
+
     let (back, key) = welcome(shared, handler, stream, purpose, theirs)?;
     let link = Link {
         stream: Arc::clone(stream),
@@ -383,6 +390,7 @@ fn refuse_hello(shared: &TransportState, stream: &Wire, from: SocketAddr, error:
             refusal
         }
     };
+
     if write_all(stream, &PREFACE).is_ok() {
         refuse(stream, &mut ChecksumKey::greeting(), &refusal);
     }
@@ -402,6 +410,7 @@ fn answer(
         Some(_) => handler.query(kind, payload).ok_or(Refusal::NoAnswer),
         None => Err(Refusal::Busy),
     };
+
     let mut key = ChecksumKey::greeting();
     if write_all(stream, &PREFACE).is_err() {
         return;

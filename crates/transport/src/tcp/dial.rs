@@ -140,11 +140,13 @@ pub(super) fn dial(
         Some(sockets) => Some(sockets.register(&stream).ok_or(DialError::Stopping)?),
         None => None,
     };
+
     let deadline = Instant::now() + timeouts.handshake;
     stream.set_nodelay().and(stream.set_write_timeout(timeouts.write)).map_err(DialError::Io)?;
     if let Some(side) = side {
         stream.encrypt(side, deadline).map_err(|error| DialError::Insecure(error.of_dialler()))?;
     }
+
     let asked = Instant::now();
     write_hello(&stream, hello, payload).map_err(DialError::Io)?;
 
@@ -162,6 +164,7 @@ pub(super) fn dial(
         }
         PrefaceError::Refused(refusal) => DialError::Refused(refusal),
     })?;
+
     let header = read_header(&mut reader, answer_limits).map_err(DialError::Frame)?;
     let (head, _) =
         read_body(&mut reader, &header, &mut ChecksumKey::greeting()).map_err(DialError::Frame)?;

@@ -46,10 +46,12 @@ impl HalfOpen {
         let open = table.slots.iter().map(|(number, slot)| (*number, slot.from, slot.since));
         let number = limits.to_evict(from, open).ok()?;
         let evicted = number.and_then(|number| table.slots.remove(&number));
+
         let number = table.next;
         table.next += 1;
         table.slots.insert(number, Slot { from, since: Instant::now(), wire });
         drop(table);
+
         if let Some(wire) = evicted.and_then(|slot| slot.wire) {
             let _ = wire.shutdown(Shutdown::Both); // an error means that it has ended already
         }

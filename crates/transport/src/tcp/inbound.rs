@@ -180,6 +180,7 @@ impl Connection {
         if header.len <= max_frame {
             return self.read_body(header, idle);
         }
+
         let oversize = FrameError::Oversize { len: header.len as u64, limit: max_frame as u64 };
         if !handler.is_member(self.id) {
             return Err(oversize);
@@ -288,6 +289,7 @@ fn receive(
     let mut faulty_messages = 0;
     let mut last_request = Instant::now();
     let mut arrived = Vec::new();
+
     loop {
         if connection.opens_reverse && last_request.elapsed() >= REVERSE_REQUEST_INTERVAL {
             last_request = Instant::now();
@@ -295,6 +297,7 @@ fn receive(
                 return error.into();
             }
         }
+
         let read = connection.read_on_lane(shared, handler);
         if read.is_ok() && (!connection.guard.is_current() || shared.threads.is_stopping()) {
             return FrameError::Closed.into();
@@ -318,6 +321,7 @@ fn receive(
             }
             Err(error) => Some(error.into()),
         };
+
         let is_last = end.is_some() || !connection.has_next(limits);
         if !arrived.is_empty() && (is_last || arrived.len() >= MAX_BATCH) {
             let faults =
@@ -351,6 +355,7 @@ fn deliver(
         stats.received_frames += count;
         stats.received_bytes += bytes;
     });
+
     let faults = handler.receive_many(id, lane, messages);
     for fault in faults.iter() {
         record_faulty_message(shared, id, fault);

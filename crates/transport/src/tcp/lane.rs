@@ -85,6 +85,7 @@ pub(super) fn run(shared: &Arc<TransportState>, peer: &Arc<Peer>, lane: Lane) {
     let mailbox = peer.lane(lane);
     let (first, longest) = shared.options.backoff;
     let mut backoff = Backoff::new(first, longest);
+
     while !mailbox.is_finished() {
         let started = Instant::now();
         match shared.connect(peer, Purpose::Lane(lane)) {
@@ -99,6 +100,7 @@ pub(super) fn run(shared: &Arc<TransportState>, peer: &Arc<Peer>, lane: Lane) {
                     }
                     continue;
                 }
+
                 let end = use_link(shared, peer, lane, link);
                 mailbox.disconnected();
                 match end {
@@ -107,6 +109,7 @@ pub(super) fn run(shared: &Arc<TransportState>, peer: &Arc<Peer>, lane: Lane) {
                     LinkEnd::Refused(refusal) => shared.refused_by(peer.id, &refusal),
                 }
                 handle_break(shared, peer, lane);
+
                 // Reset the pause only after a connection that lasted. If each one breaks at once, the pauses must
                 // grow.
                 if started.elapsed() > longest {
@@ -122,12 +125,14 @@ pub(super) fn run(shared: &Arc<TransportState>, peer: &Arc<Peer>, lane: Lane) {
                 }
             }
         }
+
         let pause =
             if mailbox.has_reverse() { longest * REVERSE_BACKOFF_FACTOR } else { backoff.pause() };
         if !mailbox.pause(pause) {
             break;
         }
     }
+
     let dropped = mailbox.clear();
     shared.counters.peer(peer.id, |stats| stats.dropped += dropped);
 }
@@ -175,6 +180,7 @@ fn use_link(shared: &Arc<TransportState>, peer: &Arc<Peer>, lane: Lane, mut link
             "connected to {peer}{how}: established TCP streaming connection with remote peer"
         );
     }
+
     let mut end = send_queue(shared, peer, lane, &mut link);
     // If a write failed, the other side has often refused this member, and the refusal can still be read.
     if matches!(end, LinkEnd::Lost(_))
@@ -182,6 +188,7 @@ fn use_link(shared: &Arc<TransportState>, peer: &Arc<Peer>, lane: Lane, mut link
     {
         end = refused;
     }
+
     if lane == Lane::Message && !peer.lane(lane).is_replaced() {
         *peer.active.lock() = None;
         log::info!("no longer connected to {peer}: {end}");
@@ -234,6 +241,7 @@ fn send_queue(
                 return end;
             }
         }
+
         match mailbox.next((Instant::now() + IDLE_POLL_INTERVAL).min(last_write + keepalive)) {
             Next::Finished => return LinkEnd::Finished,
             Next::Send => {}
@@ -260,10 +268,12 @@ fn send(
     let Some(output) = output.as_mut() else { return Ok(()) };
     let is_unsent = output.has_unsent();
     output.finish(&mut on_stall)?;
+
     let mut batch = mailbox.take_batch();
     if batch.is_empty() {
         return if is_unsent { Ok(()) } else { output.ping(on_stall) };
     }
+
     let limits = output.limits();
     batch.retain(|envelope| {
         let fits = fits(envelope, limits);
@@ -272,6 +282,7 @@ fn send(
         }
         fits
     });
+
     if let Err(error) = output.send(&batch, on_stall) {
         shared.counters.peer(peer.id, |stats| stats.dropped += batch.len() as u64);
         return Err(error);

@@ -22,6 +22,7 @@ pub(super) fn on_urls(urls: &[String]) -> Result<Vec<(TcpListener, Accepts)>, Tc
             _ => parsed.push((url, accepts)), // if it is listed twice, listening fails
         }
     }
+
     let mut listeners = Vec::new();
     for (url, accepts) in parsed {
         let addresses = url.target().to_socket_addrs().map_err(failed(url.as_str()))?;

@@ -167,11 +167,13 @@ impl Mailbox {
         let Some(output) = output.as_mut().filter(|output| output.can_send_now(envelopes)) else {
             return false;
         };
+
         let state = self.state.lock();
         if state.has_work() || state.end.is_some() || state.is_replaced() {
             return false;
         }
         drop(state);
+
         output.send_now(envelopes);
         if output.has_unsent() {
             self.state.lock().has_unsent = true;
@@ -205,6 +207,7 @@ impl Mailbox {
         state.dialled = Some((url, Arc::clone(stream)));
         state.missing = false;
         state.has_dialled_back = false;
+
         if let Some(reverse) = &state.reverse {
             let _ = reverse.shutdown(Shutdown::Both); // an error means that it has ended already
             self.sender.notify_one();

@@ -229,6 +229,7 @@ impl TcpTransport {
         if identity.urls.len() > 16 {
             return Err(TcpError::Identity { reason: "more than 16 peer urls" });
         }
+
         let address = |(listener, _): &(TcpListener, Accepts)| {
             listener
                 .set_nonblocking(false)
@@ -250,10 +251,12 @@ impl TcpTransport {
         if shared.threads.is_stopping() {
             return Err(TcpError::Stopped);
         }
+
         let reporting = (Arc::clone(shared), Arc::clone(&handler));
         // With `peers` locked, each peer gets its lanes either here or in `add_peer`.
         let peers = shared.peers.lock();
         shared.handler.set(handler).map_err(|_| TcpError::Started)?;
+
         let started = peers.values().try_for_each(|peer| run_lanes(shared, peer));
         drop(peers);
         started
@@ -310,11 +313,13 @@ impl TcpTransport {
             }
             return Ok(Arc::clone(peer));
         }
+
         if let Some(former) =
             shared.draining_peers.lock().remove(&id).and_then(|peer| peer.upgrade())
         {
             former.cut();
         }
+
         let peer = Arc::new(Peer::new(id, urls, &shared.options));
         shared.counters.add_peer(id); // before the lanes start, because they count at once
         if shared.handler.get().is_some() {
@@ -338,6 +343,7 @@ impl TcpTransport {
                 shared.drop_too_large(to, &envelope, limits);
                 continue;
             }
+
             let label = envelope.label;
             let dropped = peer.lane(lane).push(envelope);
             if dropped > 0 {
@@ -414,6 +420,7 @@ impl Transport for TcpTransport {
                 shared.counters.peer(to, |stats| stats.dropped += count);
                 continue;
             }
+
             if !lane::send_now(shared, &peer, lane, &envelopes) {
                 self.queue(&peer, lane, envelopes);
             }
@@ -434,6 +441,7 @@ impl Transport for TcpTransport {
         let Some(permit) = self.shared.in_flight.begin(peer.id).map(Arc::new) else {
             return outcome.report(Err(SnapshotSendError::Busy));
         };
+
         let shared = Arc::clone(&self.shared);
         // If no thread can be started, the closure is dropped, and dropping `outcome` reports the failure.
         let _ = self.shared.threads.spawn(format!("oarlock-snap-{:x}", peer.id), move || {
@@ -502,6 +510,7 @@ impl Transport for TcpTransport {
             peer.remove(REMOVE_GRACE);
         }
         drop(peers);
+
         // Before the connections are closed, because a thread that admits one checks the number afterwards.
         shared.removals.fetch_add(1, Ordering::AcqRel);
         shared.clear_slots(id);
@@ -528,12 +537,14 @@ impl Transport for TcpTransport {
     fn stop(&self) {
         let shared = &self.shared;
         let end = Instant::now() + STOP_TIMEOUT;
+
         // The lanes end first, so that queued messages, such as the last transfer of leadership, can be sent (O14).
         if shared.lanes.begin_stop() {
             for peer in shared.peers.lock().values() {
                 peer.finish(STOP_GRACE);
             }
             shared.lanes.wait(Instant::now() + STOP_GRACE);
+
             shared.threads.begin_stop();
             shared.reporter.stop();
             shared.sockets.close();
@@ -541,11 +552,13 @@ impl Transport for TcpTransport {
                 peer.snapshot_sockets.close();
             }
             shared.incoming_snapshots.cancel(|_| true);
+
             self.listeners.lock().clear();
             for address in self.addresses.iter().copied() {
                 accept::wake(address);
             }
         }
+
         let mut left = shared.lanes.wait(end);
         left.extend(shared.threads.wait(end));
         if !left.is_empty() {

@@ -139,6 +139,7 @@ pub(super) fn close_gracefully(stream: &Wire) {
     if stream.finish().is_err() {
         return;
     }
+
     let end = Instant::now() + LINGER_TIME;
     let mut discarded = [0; 16 << 10];
     loop {
@@ -175,6 +176,7 @@ impl ReturnPath {
         if let Some(frame) = self.next()? {
             return Ok(Some(frame));
         }
+
         stream.set_nonblocking(true)?;
         let read = self.fill(stream);
         stream.set_nonblocking(false)?;

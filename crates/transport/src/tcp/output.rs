@@ -91,6 +91,7 @@ impl Output {
         for Envelope { head, payloads, .. } in envelopes {
             append_frame(&mut self.key, Kind::Envelope, head, payloads, &mut frames);
         }
+
         let sent = self.stream.send_now(&frames).unwrap_or(0);
         self.unsent.extend_from_slice(&frames[sent..]);
         self.scratch = frames;
@@ -121,6 +122,7 @@ impl Output {
             seal(&mut self.key, Kind::Envelope, head, payloads, &mut self.scratch);
             ends.push(self.scratch.len());
         }
+
         let mut slices = Vec::new();
         let mut start = 0;
         for (envelope, end) in envelopes.iter().zip(ends) {

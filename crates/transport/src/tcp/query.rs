@@ -50,6 +50,7 @@ pub fn query_with(
     if len > MAX_QUESTION {
         return Err(QueryError::TooLong { len, limit: MAX_QUESTION });
     }
+
     let end = Instant::now() + timeout;
     let urls = PeerUrl::parse_all(0, urls).map_err(QueryError::Url)?;
     let mut result = Err(QueryError::Url(PeerError::NoUrl { id: 0 }));

@@ -56,6 +56,7 @@ impl Queue {
             };
             self.subtract(&victim);
         }
+
         self.bytes += cost;
         self.count_by_shed[envelope.shed as usize] += 1;
         self.waiting.push_back(envelope);

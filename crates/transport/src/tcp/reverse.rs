@@ -64,6 +64,7 @@ fn receive(shared: &Arc<TransportState>, peer: &Arc<Peer>, purpose: Purpose) {
     let slot = shared.slot(peer.id, purpose.received());
     let before = slot.newest();
     let Ok((_, established)) = shared.establish(peer, purpose) else { return };
+
     // If the peer has dialled this member meanwhile, the reverse connection is not needed.
     let Some(number) = slot.take_after(&established.dialled.stream, before) else { return };
     let timeout = shared.options.handshake_timeout;
@@ -73,11 +74,13 @@ fn receive(shared: &Arc<TransportState>, peer: &Arc<Peer>, purpose: Purpose) {
     if peer.is_removed() {
         return;
     }
+
     log::info!(
         "opened a {} connection to {peer}, which cannot dial this member: if that is not meant to be so, correct this \
          member's peer URLs",
         purpose.label()
     );
+
     let (mut reader, _registered) = established.dialled.into_reader();
     reader.get_mut().alive().key = established.send;
     inbound::serve(

@@ -160,9 +160,11 @@ impl TransportState {
         if matches!(error, DialError::Stopping) || self.threads.is_stopping() {
             return Err(DialError::Stopping);
         }
+
         peer.urls.lock().failed(&url);
         self.counters.peer(peer.id, |stats| stats.connect_failures += 1);
         self.log_dial_error(peer, &url, purpose, &error);
+
         match &error {
             // The handler gets refusals only from ordinary lanes.
             DialError::Refused(refusal) if purpose != purpose.received() => {
@@ -223,6 +225,7 @@ impl TransportState {
             }
             _ => (Warn, error.label(), ""),
         };
+
         if self.log_limiter.may_log(label, peer.id) {
             let (id, url, stream) = (peer.id, url.as_str(), purpose.label());
             log::log!(
@@ -248,11 +251,13 @@ impl TransportState {
         let ours = self.greeting(handler, purpose, peer.id);
         let sockets =
             Some(if purpose == Purpose::Snapshot { &peer.snapshot_sockets } else { &self.sockets });
+
         let dialled = dial(url, side, &ours, None, timeouts, FrameLimits::HANDSHAKE, sockets)?;
         if dialled.kind != Kind::Welcome {
             return Err(DialError::Frame(FrameError::Malformed("expected a welcome")));
         }
         let (_, theirs) = Greeting::read(&dialled.head).map_err(DialError::WeRefused)?;
+
         let mut established = dialled.establish(&ours, &theirs);
         self.check_welcome(handler, peer.id, theirs).map_err(|refusal| {
             let head = refusal.encode();
@@ -295,6 +300,7 @@ impl TransportState {
                 .map(|url| url.host().to_owned())
                 .collect(),
         };
+
         secure.is_for_any(&hosts).map_err(|certificate| {
             let hosts = if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") };
             let reason = format!(
@@ -374,6 +380,7 @@ impl TransportState {
             stats.too_large += 1;
         });
         self.reporter.unreachable(id);
+
         if self.log_limiter.may_log("too_large", id) {
             let (bytes, payloads) = (envelope.content_len(), envelope.payloads.len());
             let FrameLimits { body: max_bytes, payloads: max_payloads } = limits;

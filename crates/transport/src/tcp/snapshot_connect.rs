@@ -66,6 +66,7 @@ impl<'a> Connector<'a> {
                 Ok(_) => break, // an earlier version has replaced the receiver
                 Err(error) => error,
             };
+
             let is_closed = matches!(&error, DialError::Io(io) if io.kind() == io::ErrorKind::ConnectionRefused);
             closed_ports = if is_closed { closed_ports + 1 } else { 0 };
             // Each failed attempt moves on to the next URL.

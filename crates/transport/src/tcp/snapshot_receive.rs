@@ -81,6 +81,7 @@ fn begin(
     if shared.is_paused() {
         return None;
     }
+
     let transfer = Arc::new(Transfer::new(connection.id, start));
     let earlier = shared.incoming_snapshots.begin(&transfer, &shared.options)?;
     let call = HandlerCall { transfer: Arc::clone(&transfer), answer: None };
@@ -88,6 +89,7 @@ fn begin(
     if !connection.guard.is_current() {
         return None;
     }
+
     let (for_thread, handler) = (Arc::clone(shared), Arc::clone(handler));
     let run = move || call.run(&for_thread, &*handler, head, &earlier);
     shared.threads.spawn(format!("oarlock-store-{:x}", connection.id), run).ok()?;
@@ -117,12 +119,14 @@ impl HandlerCall {
         {
             return;
         }
+
         let answer = if are_earlier_finished {
             let _receiving = shared.counters.raise(from, |stats| &mut stats.snapshots_receiving);
             deliver(handler, from, head, transfer.start.len, transfer.content())
         } else {
             Err(Refusal::Busy)
         };
+
         shared.counters.peer(from, |stats| match answer {
             Ok(()) => stats.snapshots_received += 1,
             Err(_) => stats.snapshots_refused += 1,
@@ -155,6 +159,7 @@ fn serve(shared: &TransportState, connection: &mut Connection, transfer: &Transf
         result
     });
     connection.reader.get_mut().alive().key = key;
+
     match result {
         _ if transfer.is_finished() => close_gracefully(&stream),
         Ok(()) => {}
@@ -171,6 +176,7 @@ fn serve(shared: &TransportState, connection: &mut Connection, transfer: &Transf
             connection.end(shared, &error);
         }
     }
+
     // The sender may notice the break one idle timeout later than this side.
     let waits = transfer.is_resumable() && !options.snapshot_grace.is_zero();
     transfer.suspend(if waits {
@@ -222,6 +228,7 @@ fn reply(stream: &Wire, key: &mut ChecksumKey, transfer: &Transfer, keepalive: D
                 write_frame(stream, key, Kind::Refusal, &refusal.encode())
             }
         };
+
         if written.is_err() {
             let _ = stream.shutdown(Shutdown::Both); // a part of the frame may have been sent
             return transfer.stop_replying();

@@ -36,6 +36,7 @@ pub(super) fn send(
         if transfer_id.is_none() && envelope.len == SnapshotEnvelope::UNKNOWN_LEN {
             return Err(SnapshotSendError::LengthRequired);
         }
+
         let now = Instant::now();
         let mut sender = Sender {
             shared,
@@ -53,6 +54,7 @@ pub(super) fn send(
         sender.source.close();
         result
     });
+
     match result {
         Err(_) if peer.is_removed() => Err(SnapshotSendError::PeerRemoved),
         Err(SnapshotSendError::Lost(_)) if shared.threads.is_stopping() => {
@@ -128,6 +130,7 @@ impl Sender<'_> {
         let mut opened =
             self.write(&mut connection.link, Kind::SnapshotStart, &envelope.head, &[&start]);
         let mut broken_at = Instant::now();
+
         loop {
             let was_open = opened.is_ok();
             let Err(end) = opened.and_then(|()| self.stream(&mut connection.link));
@@ -138,6 +141,7 @@ impl Sender<'_> {
                 (LinkEnd::Broken(cause), None) => return Err(SnapshotSendError::Lost(cause)),
                 (LinkEnd::Broken(cause), Some(transfer_id)) => (cause, transfer_id),
             };
+
             if self.last_progress > broken_at {
                 connector.reset_backoff();
             } else if was_open && self.last_progress.elapsed() > options.snapshot_timeout {
@@ -146,6 +150,7 @@ impl Sender<'_> {
             if was_open {
                 broken_at = Instant::now();
             }
+
             log::debug!("the connection of the snapshot to {} broke: {cause}", self.peer);
             let deadline = broken_at + options.snapshot_grace;
             connection = connector.reconnect(deadline, cause).map_err(SnapshotSendError::Lost)?;
@@ -172,6 +177,7 @@ impl Sender<'_> {
             }
             _ => return Err(LinkEnd::give_up(FrameError::Malformed("expected an offset"))),
         }
+
         self.window.rewind();
         self.shared.counters.peer(self.peer.id, |stats| stats.snapshots_resumed += 1);
         if self.shared.may_log("snapshot_resumed", self.peer.id) {
@@ -199,6 +205,7 @@ impl Sender<'_> {
                 self.wait_for_reply(link)?;
             }
         };
+
         let head = if self.transfer_id.is_some() { &digest[..] } else { &[] };
         self.write(link, Kind::SnapshotEnd, head, &[])?;
         loop {
@@ -213,6 +220,7 @@ impl Sender<'_> {
         let now = Instant::now();
         let earlier = self.reservation.take().filter(|earlier| bandwidth.is_valid(earlier));
         let reservation = earlier.unwrap_or_else(|| bandwidth.reserve(len, now));
+
         let mut allowed = reservation.bytes;
         if now < reservation.due {
             self.reservation = Some(reservation);
@@ -224,6 +232,7 @@ impl Sender<'_> {
             }
             allowed = 1;
         }
+
         let chunk = self.window.take(allowed);
         self.write(link, Kind::SnapshotChunk, b"", &[&chunk])?;
         if self.transfer_id.is_none() {
@@ -268,6 +277,7 @@ impl Sender<'_> {
                 None => LinkEnd::give_up(FrameError::Timeout),
             });
         }
+
         self.ping_if_due(link)?;
         let until_ping = options.keepalive().saturating_sub(self.last_write.elapsed());
         match link.replies.wait(&link.stream, Instant::now() + left.min(until_ping)) {
@@ -329,6 +339,7 @@ impl Sender<'_> {
         seal(&mut link.key, kind, head, payloads, &mut header); // heads and chunks are far below its limit
         let mut slices = vec![IoSlice::new(&header), IoSlice::new(head)];
         slices.extend(payloads.iter().map(|payload| IoSlice::new(payload)));
+
         let stream = Arc::clone(&link.stream);
         let mut end = None;
         let written = write_with_stall_check(&stream, &mut slices, |stalled| {
@@ -339,6 +350,7 @@ impl Sender<'_> {
             if end.is_some() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
         });
         self.last_write = Instant::now();
+
         // The write may have failed because the receiver answered and closed the connection.
         written.map_err(|error| match end.or_else(|| self.poll_replies(link).err()) {
             None | Some(LinkEnd::Broken(_)) => LinkEnd::Broken(error),

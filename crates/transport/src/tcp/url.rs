@@ -51,12 +51,14 @@ impl PeerUrl {
         if !is_secure && !scheme.eq_ignore_ascii_case("http") {
             return Err("unknown scheme, expected http://host:port");
         }
+
         let authority = rest.strip_suffix('/').unwrap_or(rest);
         if authority.contains(['/', '?', '#', '@']) {
             return Err("has a path, a query or a user, expected http://host:port");
         }
         let (host, port) =
             authority.rsplit_once(':').ok_or("no port, expected http://host:port")?;
+
         // An IPv6 address is written in brackets, and resolved without them.
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let (name, zone) = match bare {
@@ -67,11 +69,13 @@ impl PeerUrl {
         if host.is_empty() || host.len() > 255 || host.contains(char::is_whitespace) {
             return Err("no usable host, expected http://host:port");
         }
+
         let digits = port.bytes().all(|byte| byte.is_ascii_digit());
         let port = match port.parse() {
             Ok(port) if port > 0 && digits => port,
             _ => return Err("no usable port, expected http://host:port"),
         };
+
         let host = match (name.parse::<IpAddr>(), zone) {
             (Ok(address), Some(zone)) => format!("{address}%{zone}"),
             (Ok(address), None) => address.to_canonical().to_string(),

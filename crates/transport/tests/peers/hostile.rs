@@ -28,7 +28,7 @@ fn listening_member(options: TcpOptions) -> (TcpTransport, Arc<Recorder>, Socket
     (transport, handler, address)
 }
 
-/// The hello of member 2 to member 1, without the abilities that came after the first release.
+/// The hello of member 2 to member 1, without the abilities that came after preview 1.
 fn hello(purpose: u32) -> Greeting {
     Greeting { purpose, cluster: CLUSTER, from: 2, to: 1, nonce: 77, ..Greeting::default() }
 }

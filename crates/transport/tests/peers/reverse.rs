@@ -234,7 +234,7 @@ fn a_removed_member_hears_the_last_word_over_a_reverse_connection_and_is_heard_n
     assert_eq!(second.events()[heard..].iter().filter(received).count(), 0);
 }
 
-/// Members of the first release have no field for reverse connections in their hello.
+/// Members of preview 1 have no field for reverse connections in their hello.
 fn hello(purpose: u32, opens_reverse: bool) -> Greeting {
     Greeting {
         purpose,

@@ -28,6 +28,7 @@ impl IncomingSnapshots {
         for transfer in transfers.iter().filter(|old| is_rival(old)) {
             transfer.supersede();
         }
+
         if transfers.len() >= options.max_admitted {
             return None;
         }

@@ -141,6 +141,7 @@ impl ContentReader {
                 Err(error) => return Err(error),
             }
         }
+
         chunk.truncate(filled);
         Ok(chunk.into_boxed_slice().into()) // frees the unused capacity, which the window does not count
     }

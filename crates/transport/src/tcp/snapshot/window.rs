@@ -54,6 +54,7 @@ impl Window {
         if !(self.acknowledged_offset..=self.sent_offset).contains(&offset) {
             return Err(FrameError::Malformed("an acknowledgement outside the snapshot's window"));
         }
+
         let freed = offset - std::mem::replace(&mut self.acknowledged_offset, offset);
         let mut left = freed as usize;
         while let Some(chunk) = self.sent.front_mut() {

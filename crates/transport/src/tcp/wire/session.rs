@@ -87,6 +87,7 @@ impl Secure {
             if !self.connection.lock().is_handshaking() {
                 return Ok(());
             }
+
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Err(TlsFailure::Io(io::ErrorKind::TimedOut.into()));
@@ -103,6 +104,7 @@ impl Secure {
             if incoming.is_empty() {
                 return Err(TlsFailure::Io(io::ErrorKind::UnexpectedEof.into()));
             }
+
             let decrypted = self.decrypt(&mut incoming, &mut []);
             drop(incoming);
             let error = match decrypted {
@@ -148,6 +150,7 @@ impl Secure {
             if end || buffer.is_empty() {
                 return Ok(0);
             }
+
             before()?;
             incoming.receive(socket)?;
             if incoming.is_empty() {
@@ -176,11 +179,13 @@ impl Secure {
                     Err(_) => {} // nothing is decrypted
                 }
             }
+
             let is_full =
                 if buffer.is_empty() { !connection.is_handshaking() } else { have == buffer.len() };
             if incoming.is_empty() || is_full {
                 return Ok(Decrypted::Bytes(have));
             }
+
             let mut rest = &incoming.buffer[incoming.used..incoming.end];
             // Fails only if decrypted bytes were not read, which are read above.
             let taken = connection.read_tls(&mut rest).unwrap_or(0);
@@ -212,6 +217,7 @@ impl Secure {
         if outgoing.bytes.is_empty() {
             return Ok(Sent { taken, unsent: false });
         }
+
         match { socket }.write(&outgoing.bytes[outgoing.sent..]) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(count) => outgoing.sent += count,
