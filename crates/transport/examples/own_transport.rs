@@ -71,7 +71,8 @@ impl Connection {
         let remote = network.0.lock().get(&to).cloned()?;
         // Read before `admit` is asked, so that a removal during the handshake counts.
         let removals = (local.removals_of(&remote), remote.removals_of(local));
-        let (ours, theirs) = (&local.identity, &remote.identity);
+        let ours = &local.identity;
+        let theirs = &remote.identity;
 
         let hello = local.call(|handler| handler.hello(to))?;
         let admission = remote.call(|handler| {
@@ -111,7 +112,8 @@ impl Connection {
         envelope: SnapshotEnvelope,
         content: Box<dyn Read + Send>,
     ) -> Result<(), SnapshotSendError> {
-        let (from, SnapshotEnvelope { head, len, .. }) = (self.local.identity.id, envelope);
+        let from = self.local.identity.id;
+        let SnapshotEnvelope { head, len, .. } = envelope;
         let mut content =
             CheckedContent { connection: self, content, declared: len, read: 0, failure: None };
         content.check_connection()?;
@@ -152,7 +154,8 @@ impl CheckedContent<'_> {
 
         let Self { declared, read, .. } = *self;
         let ends_early = count == 0 && !buffer.is_empty() && read < declared;
-        if declared != SnapshotEnvelope::UNKNOWN_LEN && (ends_early || read > declared) {
+        let is_wrong_length = ends_early || read > declared;
+        if declared != SnapshotEnvelope::UNKNOWN_LEN && is_wrong_length {
             return Err(SnapshotSendError::WrongLength { declared, read });
         }
         Ok(count)
@@ -271,7 +274,8 @@ impl Transport for ChannelTransport {
         content: Box<dyn Read + Send>,
         done: SnapshotDone,
     ) {
-        let (id, outcome) = (envelope.to, Outcome { done: Some(done), result: None });
+        let id = envelope.to;
+        let outcome = Outcome { done: Some(done), result: None };
         let Some(peer) = self.peer(id) else {
             return outcome.report(Err(SnapshotSendError::UnknownPeer { id }));
         };
@@ -280,7 +284,8 @@ impl Transport for ChannelTransport {
         }
 
         // A thread and a connection of its own, so that heartbeats pass the snapshot.
-        let (network, local) = (self.network.clone(), Arc::clone(&self.local));
+        let network = self.network.clone();
+        let local = Arc::clone(&self.local);
         thread::spawn(move || {
             outcome.report(match Connection::open(&network, &local, id) {
                 _ if peer.is_removed.load(SeqCst) => Err(SnapshotSendError::PeerRemoved),
@@ -303,10 +308,17 @@ impl Transport for ChannelTransport {
 
         self.peers.lock().entry(id).or_insert_with(|| {
             let (queue, queued) = sync_channel(QUEUE_LEN);
-            let (active_since, has_overflowed, is_removed) = Default::default();
-            let peer = Arc::new(Peer { id, queue, active_since, has_overflowed, is_removed });
-            let (running, network, local) =
-                (Arc::clone(&peer), self.network.clone(), Arc::clone(&self.local));
+            let peer = Arc::new(Peer {
+                id,
+                queue,
+                active_since: Mutex::default(),
+                has_overflowed: false.into(),
+                is_removed: false.into(),
+            });
+
+            let running = Arc::clone(&peer);
+            let network = self.network.clone();
+            let local = Arc::clone(&self.local);
             thread::spawn(move || running.run(&network, &local, &queued));
             peer
         });

@@ -42,8 +42,11 @@ impl InFlight {
     /// Counts a snapshot to `peer` until the permit is dropped. `None` beyond the limits.
     pub(crate) fn begin(self: &Arc<Self>, peer: u64) -> Option<SnapshotPermit> {
         let mut peers = self.0.lock();
-        (peers.len() < MAX_SNAPSHOTS && peers.insert(peer))
-            .then(|| SnapshotPermit { in_flight: Arc::clone(self), peer })
+        if peers.len() >= MAX_SNAPSHOTS {
+            return None;
+        }
+        let is_new = peers.insert(peer);
+        is_new.then(|| SnapshotPermit { in_flight: Arc::clone(self), peer })
     }
 }
 

@@ -65,8 +65,14 @@ impl Envelope {
     /// An envelope without payloads, with [`Shed::Normal`], and with the lane's name as its label.
     #[must_use]
     pub fn new(to: u64, lane: Lane, head: impl Into<Bytes>) -> Self {
-        let (label, shed) = (lane.label(), Shed::Normal);
-        Self { to, lane, label, shed, head: head.into(), payloads: Vec::new() }
+        Self {
+            to,
+            lane,
+            label: lane.label(),
+            shed: Shed::Normal,
+            head: head.into(),
+            payloads: Vec::new(),
+        }
     }
 
     /// Sets the name for metrics and traces.

@@ -57,8 +57,10 @@ pub trait Handler: Send + Sync + 'static {
         lane: Lane,
         messages: Vec<(Bytes, Vec<Bytes>)>,
     ) -> Vec<FrameFault> {
-        let receive = |(head, payloads)| self.receive(from, lane, head, payloads).err();
-        messages.into_iter().filter_map(receive).collect()
+        messages
+            .into_iter()
+            .filter_map(|(head, payloads)| self.receive(from, lane, head, payloads).err())
+            .collect()
     }
 
     /// Receives a snapshot. Return `Ok` only when it is stored completely and accepted, because the sender reports

@@ -146,14 +146,15 @@ impl ChecksumKey {
 
     /// The keys of both directions: from the dialler, and to it.
     pub(crate) fn pair(dialler: u64, acceptor: u64) -> (Self, Self) {
-        let key = |direction: u8| {
-            let mut hasher = crc32fast::Hasher::new();
-            hasher.update(&[direction]);
-            hasher.update(&dialler.to_be_bytes());
-            hasher.update(&acceptor.to_be_bytes());
-            Self { key: hasher.finalize(), frames: 0 }
-        };
-        (key(1), key(2))
+        (Self::for_direction(1, dialler, acceptor), Self::for_direction(2, dialler, acceptor))
+    }
+
+    fn for_direction(direction: u8, dialler: u64, acceptor: u64) -> Self {
+        let mut hasher = crc32fast::Hasher::new();
+        hasher.update(&[direction]);
+        hasher.update(&dialler.to_be_bytes());
+        hasher.update(&acceptor.to_be_bytes());
+        Self { key: hasher.finalize(), frames: 0 }
     }
 
     /// A hasher for the next frame. Each frame number gives a different initial value.
@@ -252,10 +253,9 @@ pub(crate) struct Header {
 
 impl Header {
     fn parse(bytes: [u8; HEADER_LEN], limits: FrameLimits) -> Result<Self, FrameError> {
-        let number = |at: usize| {
-            u64::from(u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]))
-        };
-        let (len, head, payloads) = (number(4), number(12), number(16));
+        let len = header_field(&bytes, 4);
+        let head = header_field(&bytes, 12);
+        let payloads = header_field(&bytes, 16);
 
         // Reserved for the Raft group of an envelope. Only group 0 exists.
         if bytes[9..12] != [0; 3] {
@@ -285,6 +285,11 @@ impl Header {
             payloads: payloads as usize,
         })
     }
+}
+
+/// The 32-bit number at offset `at`, widened so that sums of such numbers cannot overflow.
+fn header_field(header: &[u8; HEADER_LEN], at: usize) -> u64 {
+    u64::from(u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]))
 }
 
 /// Reads a header. [`FrameError::Closed`] if the connection ends before its first byte.
@@ -318,7 +323,8 @@ pub(crate) fn read_body(
 
     // The checksum can only be verified at the frame's end. With a damaged length, that end might lie minutes of small
     // frames ahead, so the length is first compared with those of the parts.
-    let parts = payload_lens(&body).map(u64::from).sum::<u64>() + (body.len() + header.head) as u64;
+    let payload_bytes: u64 = payload_lens(&body).map(u64::from).sum();
+    let parts = payload_bytes + (body.len() + header.head) as u64;
     if parts != header.len as u64 {
         return Err(FrameError::Malformed("the parts do not add up to the whole"));
     }
@@ -334,7 +340,8 @@ pub(crate) fn read_body(
     let mut body = Bytes::from(body);
     let lens = body.split_to(4 * header.payloads);
     let head = body.split_to(header.head);
-    Ok((head, payload_lens(&lens).map(|len| body.split_to(len as usize)).collect()))
+    let payloads = payload_lens(&lens).map(|len| body.split_to(len as usize)).collect();
+    Ok((head, payloads))
 }
 
 /// Reads until `body` has `len` bytes.

@@ -125,8 +125,7 @@ impl Requests {
     /// The requested reverse connections. Unknown codes of later versions are skipped.
     pub(crate) fn read(head: &Bytes) -> Vec<Purpose> {
         let Ok(Self { open }) = Self::decode(head.clone()) else { return Vec::new() };
-        let asked = |purpose: &Purpose| open.contains(&purpose.code());
-        Purpose::REVERSE.into_iter().filter(asked).collect()
+        Purpose::REVERSE.into_iter().filter(|purpose| open.contains(&purpose.code())).collect()
     }
 }
 
@@ -169,14 +168,13 @@ impl Greeting {
 
     /// Decodes the head of a frame.
     pub(crate) fn read(head: &Bytes) -> Result<(Purpose, Self), Refusal> {
-        let broken = |reason: &str| Refusal::Protocol { reason: reason.to_owned() };
         let greeting =
-            Self::decode(head.clone()).map_err(|_| broken("the greeting cannot be decoded"))?;
+            Self::decode(head.clone()).map_err(|_| violation("the greeting cannot be decoded"))?;
         if greeting.hello.len() > MAX_HELLO || greeting.urls.len() > MAX_URLS {
-            return Err(broken("the greeting's hello or its list of urls is too long"));
+            return Err(violation("the greeting's hello or its list of urls is too long"));
         }
         let purpose = Purpose::from_code(greeting.purpose)
-            .ok_or_else(|| broken("a connection of unknown purpose"))?;
+            .ok_or_else(|| violation("a connection of unknown purpose"))?;
         Ok((purpose, greeting))
     }
 
@@ -190,8 +188,10 @@ impl Greeting {
 
     /// The limits of the frames that the sender reads.
     pub(crate) fn limits(&self) -> FrameLimits {
-        let limit = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-        FrameLimits { body: limit(self.max_frame), payloads: limit(self.max_payloads) }
+        FrameLimits {
+            body: usize::try_from(self.max_frame).unwrap_or(usize::MAX),
+            payloads: usize::try_from(self.max_payloads).unwrap_or(usize::MAX),
+        }
     }
 
     pub(crate) fn into_info(self) -> PeerInfo {
@@ -199,6 +199,10 @@ impl Greeting {
         let Self { from, cluster, incarnation, urls, hello, .. } = self;
         PeerInfo { id: from, cluster, incarnation, urls, hello, max_frame }
     }
+}
+
+fn violation(reason: &str) -> Refusal {
+    Refusal::Protocol { reason: reason.to_owned() }
 }
 
 /// The fields of a refusal: `a` and `b` are its numbers in order of declaration.
@@ -250,19 +254,21 @@ impl Refusal {
             return Self::rejected("refused, in words that cannot be read");
         };
         let reason = shorten(&reason).to_owned();
-        let version = |number: u64| u16::try_from(number).unwrap_or(u16::MAX);
         match code {
             1 => Self::WrongCluster { ours: a, theirs: b },
             2 => Self::WrongMember { expected: a, actual: b },
             3 => Self::UnknownMember,
             4 => Self::Removed,
-            5 => Self::Incompatible { ours: version(a), theirs: version(b) },
+            5 => Self::Incompatible {
+                ours: u16::try_from(a).unwrap_or(u16::MAX),
+                theirs: u16::try_from(b).unwrap_or(u16::MAX),
+            },
+            6 => Self::Rejected { reason },
             7 => Self::Protocol { reason },
             8 => Self::Busy,
             9 => Self::Stopping,
             10 => Self::NoAnswer,
             11 => Self::WrongCertificate { reason },
-            6 => Self::Rejected { reason },
             _ => Self::Rejected { reason: format!("refused, with code {code} {reason}") },
         }
     }

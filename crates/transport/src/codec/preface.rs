@@ -68,16 +68,13 @@ pub(crate) fn check_preface(bytes: &[u8; PREFACE_LEN]) -> Result<(), PrefaceErro
     const HTTP: [&[u8]; 9] =
         [b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"OPTI", b"PATC", b"PRI * ", b"HTTP/"];
 
-    let name = PREFACE_LEN - 1;
-    if bytes[..name] == PREFACE_PREFIX {
-        let theirs = bytes[name];
-        return match theirs {
-            VERSION => Ok(()),
-            _ => Err(PrefaceError::Refused(Refusal::Incompatible {
-                ours: VERSION.into(),
-                theirs: theirs.into(),
-            })),
-        };
+    let [prefix @ .., version] = *bytes;
+    if prefix == PREFACE_PREFIX {
+        if version == VERSION {
+            return Ok(());
+        }
+        let refusal = Refusal::Incompatible { ours: VERSION.into(), theirs: version.into() };
+        return Err(PrefaceError::Refused(refusal));
     }
 
     let stranger = if HTTP.iter().any(|start| bytes.starts_with(start)) {

@@ -167,14 +167,15 @@ impl Transport for MemTransport {
         _timeout: Duration,
     ) -> Result<Bytes, QueryError> {
         let own = self.endpoint.identity.id;
-        let remote = self.endpoint.net.reach(own, id).filter(|_| !self.endpoint.is_paused());
-        let unreachable = || {
+        let Some(remote) = self.endpoint.net.reach(own, id).filter(|_| !self.endpoint.is_paused())
+        else {
             let source = std::io::ErrorKind::NotConnected.into();
-            QueryError::Unreachable { url: format!("member {id:x}"), source }
+            return Err(QueryError::Unreachable { url: format!("member {id:x}"), source });
         };
-        let refused =
-            || QueryError::Refused { url: format!("member {id:x}"), refusal: Refusal::NoAnswer };
-        remote.ok_or_else(unreachable)?.query(kind, payload).ok_or_else(refused)
+        remote.query(kind, payload).ok_or_else(|| QueryError::Refused {
+            url: format!("member {id:x}"),
+            refusal: Refusal::NoAnswer,
+        })
     }
 
     fn update_peer(&self, id: u64, _urls: &[String]) -> Result<(), PeerError> {
@@ -196,7 +197,7 @@ impl Transport for MemTransport {
     fn active_since(&self, id: u64) -> Option<Instant> {
         let (remote, since) = self.endpoint.peers.lock().get(&id)?.connected.clone()?;
         let reached = self.endpoint.net.reach(self.endpoint.identity.id, id)?;
-        std::ptr::eq(remote.as_ptr(), Arc::as_ptr(&reached)).then_some(since)
+        is_same_endpoint(&remote, &reached).then_some(since)
     }
 
     fn pause(&self) {
@@ -308,7 +309,8 @@ impl Endpoint {
     }
 
     fn send(self: &Arc<Self>, envelope: Envelope) {
-        let (from, to) = (self.identity.id, envelope.to);
+        let from = self.identity.id;
+        let to = envelope.to;
         if to == 0 || to == from {
             return;
         }
@@ -356,14 +358,13 @@ impl Endpoint {
             }
             let number = inbox.next;
             inbox.next += 1;
-            let (head, payloads) = (envelope.head.clone(), envelope.payloads.clone());
             let arrival = Arrival {
                 due,
                 number,
                 from: Arc::clone(from),
                 lane: envelope.lane,
-                head,
-                payloads,
+                head: envelope.head.clone(),
+                payloads: envelope.payloads.clone(),
             };
             inbox.undelivered.push(Reverse(arrival));
         }
@@ -378,9 +379,9 @@ impl Endpoint {
         let mut redial = Instant::now();
         while !self.threads.is_stopping() {
             if Instant::now() >= redial {
-                let unconnected = self.dial();
-                redial =
-                    Instant::now() + if unconnected { REDIAL_INTERVAL } else { IDLE_POLL_INTERVAL };
+                let has_unconnected = self.dial();
+                let interval = if has_unconnected { REDIAL_INTERVAL } else { IDLE_POLL_INTERVAL };
+                redial = Instant::now() + interval;
             }
 
             let mut inbox = self.inbox.lock();
@@ -409,8 +410,7 @@ impl Endpoint {
             let peers = self.peers.lock();
             peers.iter().filter(|(_, peer)| !peer.is_connected()).map(|(id, _)| *id).collect()
         };
-        for id in &unconnected {
-            let id = *id;
+        for &id in &unconnected {
             let Some(remote) = self.net.reach(self.identity.id, id) else { continue };
             if !self.net.is_cut(id, self.identity.id) && self.connect(&remote).is_err() {
                 self.counters.peer(id, |peer| peer.connect_failures += 1);
@@ -424,21 +424,11 @@ impl Endpoint {
         let result = self.handshake(remote);
         let id = remote.identity.id;
         match &result {
-            Ok(()) => {
-                let at = Instant::now();
-                remote.counters.add_peer(self.identity.id);
-                remote.inbox.lock().admitted.insert(self.identity.id, (Arc::downgrade(self), 0));
-                if let Some(peer) = self.peers.lock().get_mut(&id) {
-                    peer.connected = Some((Arc::downgrade(remote), at));
-                }
-                self.counters.peer(id, |peer| peer.connects += 1);
-            }
+            Ok(()) => self.connected(remote),
             Err(NotConnected::Refused(refusal)) => {
                 remote.counters.refused(refusal);
                 self.counters.refused_us(id, refusal);
-                if let (Some(handler), Some(_guard)) =
-                    (self.handler.get(), self.threads.enter("mem-refused"))
-                {
+                if let Some((handler, _guard)) = self.enter_handler("mem-refused") {
                     handler.refused(id, refusal);
                 }
                 self.disconnected(id);
@@ -454,24 +444,34 @@ impl Endpoint {
 
     fn handshake(&self, remote: &Self) -> Result<(), NotConnected> {
         // Both handlers are called below, so neither transport may finish stopping meanwhile.
-        let (Some(_local_guard), Some(_remote_guard)) =
-            (self.threads.enter("mem-dial"), remote.threads.enter("mem-accept"))
-        else {
-            return Err(NotConnected::Unreachable);
-        };
-        let (Some(ours), Some(theirs)) = (self.handler.get(), remote.handler.get()) else {
-            return Err(NotConnected::Unreachable);
-        };
+        let _local_guard = self.threads.enter("mem-dial").ok_or(NotConnected::Unreachable)?;
+        let _remote_guard = remote.threads.enter("mem-accept").ok_or(NotConnected::Unreachable)?;
+        let ours = self.handler.get().ok_or(NotConnected::Unreachable)?;
+        let theirs = remote.handler.get().ok_or(NotConnected::Unreachable)?;
 
-        let (dials, accepts) = (&self.identity, &remote.identity);
-        accepts
-            .check_dialler(dials.cluster, dials.id, accepts.id)
+        let dialler = &self.identity;
+        let acceptor = &remote.identity;
+        acceptor
+            .check_dialler(dialler.cluster, dialler.id, acceptor.id)
             .map_err(NotConnected::Refused)?;
-        theirs
-            .admit(&PeerInfo::from_identity(dials, ours.hello(remote.identity.id)))
-            .map_err(NotConnected::Refused)?;
-        ours.admit(&PeerInfo::from_identity(accepts, theirs.hello(self.identity.id)))
-            .map_err(NotConnected::WeRefused)
+        let hello = ours.hello(acceptor.id);
+        theirs.admit(&PeerInfo::from_identity(dialler, hello)).map_err(NotConnected::Refused)?;
+
+        let hello = theirs.hello(dialler.id);
+        ours.admit(&PeerInfo::from_identity(acceptor, hello)).map_err(NotConnected::WeRefused)
+    }
+
+    /// Records a successful handshake on both sides.
+    fn connected(self: &Arc<Self>, remote: &Arc<Self>) {
+        let at = Instant::now();
+        remote.counters.add_peer(self.identity.id);
+        remote.inbox.lock().admitted.insert(self.identity.id, (Arc::downgrade(self), 0));
+
+        let id = remote.identity.id;
+        if let Some(peer) = self.peers.lock().get_mut(&id) {
+            peer.connected = Some((Arc::downgrade(remote), at));
+        }
+        self.counters.peer(id, |peer| peer.connects += 1);
     }
 
     fn disconnected(&self, id: u64) {

@@ -21,18 +21,14 @@ pub(super) fn send(
     let SnapshotEnvelope { to, head, len } = envelope;
     let id = from.identity.id;
     let _sending = from.counters.raise(to, |peer| &mut peer.snapshots_sending);
-    let unreachable = || SnapshotSendError::Unreachable {
-        id: to,
-        source: io::ErrorKind::ConnectionRefused.into(),
-    };
 
     if from.threads.sleep(from.net.delay(id, to)) {
         return Err(SnapshotSendError::Stopped);
     }
-    let remote = from.net.reach(id, to).ok_or_else(unreachable)?;
+    let remote = from.net.reach(id, to).ok_or_else(|| unreachable(to))?;
     if !remote.is_admitted(from) {
         from.connect(&remote).map_err(|why| match why {
-            NotConnected::Unreachable => unreachable(),
+            NotConnected::Unreachable => unreachable(to),
             NotConnected::WeRefused(refusal) | NotConnected::Refused(refusal) => {
                 SnapshotSendError::Refused(refusal)
             }
@@ -42,7 +38,7 @@ pub(super) fn send(
         return Err(SnapshotSendError::Refused(Refusal::Busy));
     }
 
-    let (handler, guard) = remote.enter_handler("mem-snapshot").ok_or_else(unreachable)?;
+    let (handler, guard) = remote.enter_handler("mem-snapshot").ok_or_else(|| unreachable(to))?;
     let _receiving = remote.counters.raise(id, |peer| &mut peer.snapshots_receiving);
     let mut content = Content {
         from,
@@ -68,6 +64,10 @@ pub(super) fn send(
         (Err(_), Some(failure)) => Err(failure),
         (Err(refusal), None) => Err(SnapshotSendError::Refused(refusal)),
     }
+}
+
+fn unreachable(id: u64) -> SnapshotSendError {
+    SnapshotSendError::Unreachable { id, source: io::ErrorKind::ConnectionRefused.into() }
 }
 
 struct Content<'a> {
@@ -127,9 +127,8 @@ impl Content<'_> {
         while bytes > 0 {
             let reservation = bandwidth.reserve(bytes, Instant::now());
             while Instant::now() < reservation.due && bandwidth.is_valid(&reservation) {
-                threads.sleep(
-                    reservation.due.saturating_duration_since(Instant::now()).min(POLL_INTERVAL),
-                );
+                let left = reservation.due.saturating_duration_since(Instant::now());
+                threads.sleep(left.min(POLL_INTERVAL));
                 if let Some(failure) = self.broken() {
                     return Err(self.fail(failure));
                 }
@@ -141,7 +140,8 @@ impl Content<'_> {
 
     /// The reason why a real connection would be broken by now, if there is one.
     fn broken(&self) -> Option<SnapshotSendError> {
-        let (from, to) = (self.from.identity.id, self.remote.identity.id);
+        let from = self.from.identity.id;
+        let to = self.remote.identity.id;
         if self.from.threads.is_stopping() {
             Some(SnapshotSendError::Stopped)
         } else if !self.from.has_peer(to) {

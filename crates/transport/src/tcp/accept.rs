@@ -25,7 +25,8 @@ use crate::codec::{
     ChecksumKey, FrameError, FrameLimits, Greeting, Kind, PREFACE, PREFACE_LEN, PrefaceError,
     Purpose, Stranger, check_preface, read_body, read_header, seal,
 };
-use crate::{Handler, Lane, Refusal};
+use crate::counters::increment;
+use crate::{Handler, Lane, PeerInfo, Refusal};
 
 /// The pause after `accept` itself failed, for instance for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -135,9 +136,10 @@ fn serve(
     }
 
     let deadline = Instant::now() + shared.options.handshake_timeout;
-    let reader = || TimedReader::reader(Arc::clone(stream), deadline);
-    let greeted = encrypt(shared, stream, accepts, deadline)
-        .and_then(|()| greet(shared, handler, stream, reader()));
+    let greeted = encrypt(shared, stream, accepts, deadline).and_then(|()| {
+        let reader = TimedReader::reader(Arc::clone(stream), deadline);
+        greet(shared, handler, stream, reader)
+    });
     match greeted {
         Ok(Incoming::Peer(connection)) => {
             drop(half_open);
@@ -206,7 +208,8 @@ fn greet(
         });
     }
 
-    let (from, refused) = (theirs.from, |refusal| HelloError::Refused(theirs.from, refusal));
+    let from = theirs.from;
+    let refused = |refusal| HelloError::Refused(from, refusal);
     let info = theirs.clone().into_info();
     if (theirs.cluster, theirs.to) != (shared.identity.cluster, shared.identity.id) {
         handler.misdirected(&info, theirs.to);
@@ -214,14 +217,8 @@ fn greet(
     shared.identity.check_dialler(theirs.cluster, from, theirs.to).map_err(refused)?;
     theirs.check_group().map_err(refused)?;
 
-    let admit = || {
-        if let Some(secure) = stream.secure() {
-            shared.check_certificate(secure, from, &theirs.urls)?;
-        }
-        handler.admit(&info)
-    };
     let removals = shared.removals.load(Ordering::Acquire);
-    admit().map_err(refused)?;
+    admit(shared, handler, stream, &info).map_err(refused)?;
     if purpose != purpose.received() {
         return accept_reverse(shared, handler, stream, reader, purpose, &theirs);
     }
@@ -239,7 +236,7 @@ fn greet(
     // If a peer is removed or listed after this check, its connection is closed or checked. If one was before, check
     // the peer again.
     if shared.removals.load(Ordering::Acquire) != removals {
-        admit().map_err(refused)?;
+        admit(shared, handler, stream, &info).map_err(refused)?;
     }
 
     shared.counters.admit_peer(from);
@@ -262,6 +259,19 @@ fn greet(
         _permit: permit,
         guard,
     }))
+}
+
+/// Checks the peer's certificate, if the connection has TLS, and then asks the handler.
+fn admit(
+    shared: &TransportState,
+    handler: &Arc<dyn Handler>,
+    stream: &Wire,
+    peer: &PeerInfo,
+) -> Result<(), Refusal> {
+    if let Some(secure) = stream.secure() {
+        shared.check_certificate(secure, peer.id, &peer.urls)?;
+    }
+    handler.admit(peer)
 }
 
 /// Welcomes a peer that wants to receive, if this side has asked for that connection.
@@ -334,23 +344,9 @@ const HTTP_ADVICE: &str =
 fn refuse_hello(shared: &TransportState, stream: &Wire, from: SocketAddr, error: HelloError) {
     let refusal = match error {
         HelloError::Stranger(stranger) => {
-            shared
-                .counters
-                .update(|stats| crate::counters::increment(&mut stats.faults, stranger.label()));
-            if shared.may_log(stranger.label(), 0) {
-                let advice = if stranger == Stranger::Http { HTTP_ADVICE } else { "" };
-                log::warn!(
-                    "closed a connection from {from} to the peer port: it {stranger}{advice}"
-                );
-            }
+            record_stranger(shared, from, stranger);
             if stranger == Stranger::Http {
-                let len = NO_HTTP.len();
-                let head =
-                    "HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\n";
-                let answer = format!("{head}Content-Length: {len}\r\n\r\n{NO_HTTP}");
-                if write_all(stream, answer.as_bytes()).is_ok() {
-                    close_gracefully(stream);
-                }
+                answer_http(stream);
             }
             if stranger != Stranger::PlainText {
                 return;
@@ -367,7 +363,7 @@ fn refuse_hello(shared: &TransportState, stream: &Wire, from: SocketAddr, error:
             return shared.record_fault(0, &error.into());
         }
         HelloError::Insecure(TlsFailure::Refused { label, reason }) => {
-            shared.counters.update(|stats| crate::counters::increment(&mut stats.faults, label));
+            shared.counters.update(|stats| increment(&mut stats.faults, label));
             if shared.may_log(label, 0) {
                 log::warn!("refused a connection from {from}: {reason}");
             }
@@ -393,6 +389,24 @@ fn refuse_hello(shared: &TransportState, stream: &Wire, from: SocketAddr, error:
 
     if write_all(stream, &PREFACE).is_ok() {
         refuse(stream, &mut ChecksumKey::greeting(), &refusal);
+    }
+}
+
+/// Counts and logs a connection with another protocol.
+fn record_stranger(shared: &TransportState, from: SocketAddr, stranger: Stranger) {
+    shared.counters.update(|stats| increment(&mut stats.faults, stranger.label()));
+    if shared.may_log(stranger.label(), 0) {
+        let advice = if stranger == Stranger::Http { HTTP_ADVICE } else { "" };
+        log::warn!("closed a connection from {from} to the peer port: it {stranger}{advice}");
+    }
+}
+
+fn answer_http(stream: &Wire) {
+    let len = NO_HTTP.len();
+    let head = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\n";
+    let answer = format!("{head}Content-Length: {len}\r\n\r\n{NO_HTTP}");
+    if write_all(stream, answer.as_bytes()).is_ok() {
+        close_gracefully(stream);
     }
 }
 

@@ -151,30 +151,16 @@ pub(super) fn dial(
     write_hello(&stream, hello, payload).map_err(DialError::Io)?;
 
     let mut reader = TimedReader::reader(Arc::clone(&stream), deadline);
-    let mut preface = [0; PREFACE_LEN];
-    reader.read_exact(&mut preface).map_err(|error| match TlsFailure::of_io(&error) {
-        Some(refused) => DialError::Insecure(refused),
-        None => DialError::Frame(error.into()),
-    })?;
-    check_preface(&preface).map_err(|error| match error {
-        PrefaceError::Stranger(stranger) => DialError::Stranger(stranger),
-        // The refusal has the two versions from the other side's view.
-        PrefaceError::Refused(Refusal::Incompatible { ours, theirs }) => {
-            DialError::Refused(Refusal::Incompatible { ours: theirs, theirs: ours })
-        }
-        PrefaceError::Refused(refusal) => DialError::Refused(refusal),
-    })?;
+    read_preface(&mut reader)?;
 
     let header = read_header(&mut reader, answer_limits).map_err(DialError::Frame)?;
     let (head, _) =
         read_body(&mut reader, &header, &mut ChecksumKey::greeting()).map_err(DialError::Frame)?;
-    match header.kind {
-        Kind::Refusal => Err(DialError::Refused(Refusal::decode(&head))),
-        kind => {
-            let round_trip = asked.elapsed();
-            Ok(Dialled { stream, kind, head, round_trip, reader, _registered: registered })
-        }
+    if header.kind == Kind::Refusal {
+        return Err(DialError::Refused(Refusal::decode(&head)));
     }
+    let round_trip = asked.elapsed();
+    Ok(Dialled { stream, kind: header.kind, head, round_trip, reader, _registered: registered })
 }
 
 impl Dialled {
@@ -213,7 +199,8 @@ impl Established {
 }
 
 fn write_hello(stream: &Wire, hello: &Greeting, payload: Option<Bytes>) -> io::Result<()> {
-    let (head, payloads) = (hello.encode_to_vec(), payload.as_slice());
+    let head = hello.encode_to_vec();
+    let payloads = payload.as_slice();
     let mut bytes = PREFACE.to_vec();
     if !seal(&mut ChecksumKey::greeting(), Kind::Hello, &head, payloads, &mut bytes) {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -223,6 +210,24 @@ fn write_hello(stream: &Wire, hello: &Greeting, payload: Option<Bytes>) -> io::R
         bytes.extend_from_slice(payload);
     }
     write_all(stream, &bytes)
+}
+
+/// Reads the acceptor's preface, and checks it.
+fn read_preface(reader: &mut Reader) -> Result<(), DialError> {
+    let mut preface = [0; PREFACE_LEN];
+    reader.read_exact(&mut preface).map_err(|error| match TlsFailure::of_io(&error) {
+        Some(refused) => DialError::Insecure(refused),
+        None => DialError::Frame(error.into()),
+    })?;
+
+    check_preface(&preface).map_err(|error| match error {
+        PrefaceError::Stranger(stranger) => DialError::Stranger(stranger),
+        // The refusal has the two versions from the other side's view.
+        PrefaceError::Refused(Refusal::Incompatible { ours, theirs }) => {
+            DialError::Refused(Refusal::Incompatible { ours: theirs, theirs: ours })
+        }
+        PrefaceError::Refused(refusal) => DialError::Refused(refusal),
+    })
 }
 
 /// Tries each address of the host, all within `timeout`.

@@ -43,19 +43,19 @@ impl HalfOpen {
         let limits =
             Limits { total: max, per_address: max.div_ceil(2), protected_for: EVICTION_AGE };
         let mut table = self.0.lock();
-        let open = table.slots.iter().map(|(number, slot)| (*number, slot.from, slot.since));
-        let number = limits.to_evict(from, open).ok()?;
-        let evicted = number.and_then(|number| table.slots.remove(&number));
+        let open = table.slots.iter().map(|(id, slot)| (*id, slot.from, slot.since));
+        let Ok(victim) = limits.to_evict(from, open) else { return None };
+        let evicted = victim.and_then(|victim| table.slots.remove(&victim));
 
-        let number = table.next;
+        let slot_id = table.next;
         table.next += 1;
-        table.slots.insert(number, Slot { from, since: Instant::now(), wire });
+        table.slots.insert(slot_id, Slot { from, since: Instant::now(), wire });
         drop(table);
 
         if let Some(wire) = evicted.and_then(|slot| slot.wire) {
             let _ = wire.shutdown(Shutdown::Both); // an error means that it has ended already
         }
-        Some(HalfOpenGuard { half_open: Arc::clone(self), number })
+        Some(HalfOpenGuard { half_open: Arc::clone(self), slot_id })
     }
 
     pub(super) fn len(&self) -> usize {
@@ -67,12 +67,12 @@ impl HalfOpen {
 #[derive(Debug)]
 pub(super) struct HalfOpenGuard {
     half_open: Arc<HalfOpen>,
-    number: u64,
+    slot_id: u64,
 }
 
 impl Drop for HalfOpenGuard {
     fn drop(&mut self) {
-        self.half_open.0.lock().slots.remove(&self.number);
+        self.half_open.0.lock().slots.remove(&self.slot_id);
     }
 }
 
@@ -87,7 +87,7 @@ mod tests {
     }
 
     fn is_open(half_open: &HalfOpen, entered: &HalfOpenGuard) -> bool {
-        half_open.0.lock().slots.contains_key(&entered.number)
+        half_open.0.lock().slots.contains_key(&entered.slot_id)
     }
 
     #[test]

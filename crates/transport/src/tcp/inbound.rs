@@ -175,7 +175,8 @@ impl Connection {
         shared: &Arc<TransportState>,
         handler: &Arc<dyn Handler>,
     ) -> Result<(Header, Bytes, Vec<Bytes>), FrameError> {
-        let (max_frame, idle) = (shared.options.max_frame, shared.options.idle_timeout);
+        let max_frame = shared.options.max_frame;
+        let idle = shared.options.idle_timeout;
         let header = self.read_header(shared.options.limits(), idle)?;
         if header.len <= max_frame {
             return self.read_body(header, idle);
@@ -214,10 +215,15 @@ impl Connection {
             && read_header(&mut arrived, limits).is_ok_and(|header| arrived.len() >= header.len)
     }
 
+    /// Whether this side has ended the connection: it was replaced or closed, or the transport stops.
+    pub(super) fn is_ended_here(&self, shared: &TransportState) -> bool {
+        !self.guard.is_current() || shared.threads.is_stopping()
+    }
+
     /// Counts and logs the error, tells the peer, and closes the connection.
     pub(super) fn end(&mut self, shared: &TransportState, error: &FrameError) {
-        if !self.guard.is_current() || shared.threads.is_stopping() {
-            return; // this side has ended the connection
+        if self.is_ended_here(shared) {
+            return;
         }
         shared.record_fault(self.id, error);
         if error.label().is_some() {
@@ -231,8 +237,8 @@ impl Connection {
         if wanted.is_empty() {
             return Ok(());
         }
-        let (head, key) =
-            (Requests::new(&wanted).encode_to_vec(), &mut self.reader.get_mut().alive().key);
+        let head = Requests::new(&wanted).encode_to_vec();
+        let key = &mut self.reader.get_mut().alive().key;
         Ok(write_frame(&self.stream, key, Kind::Alive, &head)?)
     }
 
@@ -299,7 +305,7 @@ fn receive(
         }
 
         let read = connection.read_on_lane(shared, handler);
-        if read.is_ok() && (!connection.guard.is_current() || shared.threads.is_stopping()) {
+        if read.is_ok() && connection.is_ended_here(shared) {
             return FrameError::Closed.into();
         }
         let end = match read {
@@ -323,12 +329,13 @@ fn receive(
         };
 
         let is_last = end.is_some() || !connection.has_next(limits);
-        if !arrived.is_empty() && (is_last || arrived.len() >= MAX_BATCH) {
-            let faults =
-                deliver(shared, handler, connection.id, lane, std::mem::take(&mut arrived));
+        let is_batch_complete = is_last || arrived.len() >= MAX_BATCH;
+        if is_batch_complete && !arrived.is_empty() {
+            let batch = std::mem::take(&mut arrived);
+            let mut faults = deliver(shared, handler, connection.id, lane, batch);
             faulty_messages += faults.len();
-            if let Some(fault) =
-                faults.into_iter().last().filter(|_| faulty_messages >= MAX_FAULTY_MESSAGES)
+            if faulty_messages >= MAX_FAULTY_MESSAGES
+                && let Some(fault) = faults.pop()
             {
                 return ReceiveEnd::FaultyMessages(fault);
             }
@@ -347,10 +354,8 @@ fn deliver(
     lane: Lane,
     messages: Vec<(Bytes, Vec<Bytes>)>,
 ) -> Vec<FrameFault> {
-    let len = |(head, payloads): &(Bytes, Vec<Bytes>)| {
-        head.len() + payloads.iter().map(Bytes::len).sum::<usize>()
-    };
-    let (count, bytes) = (messages.len() as u64, messages.iter().map(len).sum::<usize>() as u64);
+    let count = messages.len() as u64;
+    let bytes = messages.iter().map(message_len).sum::<usize>() as u64;
     shared.counters.peer(id, |stats| {
         stats.received_frames += count;
         stats.received_bytes += bytes;
@@ -361,6 +366,10 @@ fn deliver(
         record_faulty_message(shared, id, fault);
     }
     faults
+}
+
+fn message_len((head, payloads): &(Bytes, Vec<Bytes>)) -> usize {
+    head.len() + payloads.iter().map(Bytes::len).sum::<usize>()
 }
 
 fn record_faulty_message(shared: &TransportState, id: u64, fault: &FrameFault) {

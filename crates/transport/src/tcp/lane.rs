@@ -242,11 +242,11 @@ fn send_queue(
             }
         }
 
-        match mailbox.next((Instant::now() + IDLE_POLL_INTERVAL).min(last_write + keepalive)) {
+        let until = (Instant::now() + IDLE_POLL_INTERVAL).min(last_write + keepalive);
+        match mailbox.next(until) {
             Next::Finished => return LinkEnd::Finished,
-            Next::Send => {}
             Next::Idle if last_write.elapsed() < keepalive => continue,
-            Next::Idle => {}
+            Next::Send | Next::Idle => {}
         }
         if let Err(end) = send(shared, peer, mailbox, &mut liveness) {
             return end;

@@ -1,5 +1,6 @@
 //! Listens on the addresses of peer URLs.
 
+use std::fmt;
 use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 
@@ -8,14 +9,11 @@ use super::{Accepts, TcpError};
 
 /// Listens on the addresses of all URLs. Two that differ only in their scheme share a listener.
 pub(super) fn on_urls(urls: &[String]) -> Result<Vec<(TcpListener, Accepts)>, TcpError> {
-    let failed = |url: &str| {
-        let address = url.to_owned();
-        move |source| TcpError::Listen { address, source }
-    };
     let mut parsed: Vec<(PeerUrl, Accepts)> = Vec::new();
     for text in urls {
-        let url = PeerUrl::parse(text)
-            .map_err(|error| failed(text)(io::Error::new(io::ErrorKind::InvalidInput, error)))?;
+        let url = PeerUrl::parse(text).map_err(|error| {
+            listen_error(text, io::Error::new(io::ErrorKind::InvalidInput, error))
+        })?;
         let accepts = if url.is_secure() { Accepts::Tls } else { Accepts::PlainText };
         match parsed.iter_mut().find(|(known, _)| known.target() == url.target()) {
             Some((_, known)) if *known != accepts => *known = Accepts::Either,
@@ -25,11 +23,17 @@ pub(super) fn on_urls(urls: &[String]) -> Result<Vec<(TcpListener, Accepts)>, Tc
 
     let mut listeners = Vec::new();
     for (url, accepts) in parsed {
-        let addresses = url.target().to_socket_addrs().map_err(failed(url.as_str()))?;
-        let bound = on_name(url.as_str(), addresses).map_err(failed(url.as_str()))?;
+        let name = url.as_str();
+        let addresses =
+            url.target().to_socket_addrs().map_err(|error| listen_error(name, error))?;
+        let bound = on_name(name, addresses).map_err(|error| listen_error(name, error))?;
         listeners.extend(bound.into_iter().map(|listener| (listener, accepts)));
     }
     Ok(listeners)
+}
+
+pub(super) fn listen_error(address: impl fmt::Display, source: io::Error) -> TcpError {
+    TcpError::Listen { address: address.to_string(), source }
 }
 
 /// Listens on all addresses of a name.

@@ -21,14 +21,14 @@ impl LogLimiter {
         if logged.len() >= MAX_ENTRIES {
             logged.retain(|_, at| now.duration_since(*at) < INTERVAL);
         }
-        match logged.get(&(label, peer)) {
-            Some(at) if now.duration_since(*at) < INTERVAL => false,
-            None if logged.len() >= MAX_ENTRIES => false,
-            _ => {
-                logged.insert((label, peer), now);
-                true
-            }
+        let is_due = match logged.get(&(label, peer)) {
+            Some(at) => now.duration_since(*at) >= INTERVAL,
+            None => logged.len() < MAX_ENTRIES,
+        };
+        if is_due {
+            logged.insert((label, peer), now);
         }
+        is_due
     }
 }
 

@@ -238,22 +238,26 @@ impl Mailbox {
     /// only once, since two members may reject each other.
     pub(super) fn dial_back(&self) {
         let mut state = self.state.lock();
-        if !std::mem::replace(&mut state.has_dialled_back, true) {
-            state.dial_now = true;
-            drop(state);
-            self.dialler.notify_one();
+        if state.has_dialled_back {
+            return;
         }
+        state.has_dialled_back = true;
+        state.dial_now = true;
+        drop(state);
+        self.dialler.notify_one();
     }
 
     /// The peer has dialled this member, so it is running. If the last attempt to dial did not find it, dial again now.
     /// Only if that fails too, the peer cannot be dialled.
     pub(super) fn peer_dialled_in(&self) {
         let mut state = self.state.lock();
-        if std::mem::take(&mut state.missing) {
-            state.dial_now = true;
-            drop(state);
-            self.dialler.notify_one();
+        if !state.missing {
+            return;
         }
+        state.missing = false;
+        state.dial_now = true;
+        drop(state);
+        self.dialler.notify_one();
     }
 
     /// Whether the peer should open a reverse connection for this lane.

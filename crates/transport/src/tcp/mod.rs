@@ -55,6 +55,7 @@ use crate::{
     Envelope, Handler, Identity, Lane, PeerError, QueryError, QueueUsage, SnapshotDone,
     SnapshotEnvelope, SnapshotSendError, Stats, Transport,
 };
+use listen::listen_error;
 use peer::Peer;
 use shared::TransportState;
 use url::PeerUrl;
@@ -173,12 +174,13 @@ impl TcpTransport {
         addresses: impl ToSocketAddrs + fmt::Debug,
         options: TcpOptions,
     ) -> Result<Self, TcpError> {
-        let failed = |address: String| move |source| TcpError::Listen { address, source };
-        let all = addresses.to_socket_addrs().map_err(failed(format!("{addresses:?}")))?;
-        let listeners: Result<Vec<_>, _> = all
-            .map(|address| TcpListener::bind(address).map_err(failed(address.to_string())))
-            .collect();
-        Self::new(identity, listeners?, options)
+        let resolved = addresses
+            .to_socket_addrs()
+            .map_err(|error| listen_error(format!("{addresses:?}"), error))?;
+        let listeners = resolved
+            .map(|address| TcpListener::bind(address).map_err(|error| listen_error(address, error)))
+            .collect::<Result<_, _>>()?;
+        Self::new(identity, listeners, options)
     }
 
     /// As [`bind`](Self::bind), but with peer URLs such as `http://127.0.0.1:2380`, for a member that listens at the
@@ -230,13 +232,12 @@ impl TcpTransport {
             return Err(TcpError::Identity { reason: "more than 16 peer urls" });
         }
 
-        let address = |(listener, _): &(TcpListener, Accepts)| {
-            listener
-                .set_nonblocking(false)
-                .and_then(|()| listener.local_addr())
-                .map_err(|source| TcpError::Listen { address: "a given listener".into(), source })
-        };
-        let addresses = listeners.iter().map(address).collect::<Result<_, _>>()?;
+        let mut addresses = Vec::new();
+        for (listener, _) in &listeners {
+            let address = listener.set_nonblocking(false).and_then(|()| listener.local_addr());
+            addresses.push(address.map_err(|error| listen_error("a given listener", error))?);
+        }
+
         let shared = Arc::new(TransportState::new(identity, options));
         Ok(Self { shared, addresses, listeners: Mutex::new(listeners) })
     }
@@ -252,40 +253,37 @@ impl TcpTransport {
             return Err(TcpError::Stopped);
         }
 
-        let reporting = (Arc::clone(shared), Arc::clone(&handler));
         // With `peers` locked, each peer gets its lanes either here or in `add_peer`.
         let peers = shared.peers.lock();
-        shared.handler.set(handler).map_err(|_| TcpError::Started)?;
-
+        shared.handler.set(Arc::clone(&handler)).map_err(|_| TcpError::Started)?;
         let started = peers.values().try_for_each(|peer| run_lanes(shared, peer));
         drop(peers);
-        started
-            .and_then(|()| {
-                let (shared, handler) = reporting;
-                self.shared
-                    .threads
-                    .spawn_lasting("oarlock-report".into(), move || shared.reporter.run(&handler))
-            })
-            .and_then(|()| {
-                std::mem::take(&mut *self.listeners.lock()).into_iter().try_for_each(
-                    |(listener, accepts)| {
-                        let accepting = Arc::clone(shared);
-                        shared.threads.spawn_lasting("oarlock-accept".into(), move || {
-                            accept::run(&accepting, &listener, accepts);
-                        })
-                    },
-                )
-            })
-            .map_err(|error| {
-                self.stop();
-                TcpError::Thread(error)
-            })
+
+        started.and_then(|()| self.spawn_reporter_and_listeners(handler)).map_err(|error| {
+            self.stop();
+            TcpError::Thread(error)
+        })
     }
 
     /// The addresses on which the transport listens.
     #[must_use]
     pub fn local_addrs(&self) -> &[SocketAddr] {
         &self.addresses
+    }
+
+    fn spawn_reporter_and_listeners(&self, handler: Arc<dyn Handler>) -> io::Result<()> {
+        let threads = &self.shared.threads;
+        let shared = Arc::clone(&self.shared);
+        threads.spawn_lasting("oarlock-report".into(), move || shared.reporter.run(&handler))?;
+
+        let mut listeners = self.listeners.lock();
+        for (listener, accepts) in std::mem::take(&mut *listeners) {
+            let shared = Arc::clone(&self.shared);
+            threads.spawn_lasting("oarlock-accept".into(), move || {
+                accept::run(&shared, &listener, accepts);
+            })?;
+        }
+        Ok(())
     }
 
     fn check_peer(&self, id: u64, urls: &[String]) -> Result<Vec<PeerUrl>, PeerError> {
@@ -336,7 +334,8 @@ impl TcpTransport {
 
     /// Queues envelopes for the lane's thread.
     fn queue(&self, peer: &Peer, lane: Lane, envelopes: Vec<Envelope>) {
-        let (shared, to) = (&self.shared, peer.id);
+        let shared = &self.shared;
+        let to = peer.id;
         let limits = shared.options.limits();
         for envelope in envelopes {
             if !lane::fits(&envelope, limits) {
@@ -362,13 +361,14 @@ impl TcpTransport {
 
     /// Checks whether a snapshot can be sent now.
     fn begin_snapshot(&self, envelope: &SnapshotEnvelope) -> Result<Arc<Peer>, SnapshotSendError> {
-        let (shared, len) = (&self.shared, envelope.head.len());
+        let shared = &self.shared;
         if shared.threads.is_stopping() || shared.handler.get().is_none() {
             return Err(SnapshotSendError::Stopped);
         }
         if shared.is_paused() {
             return Err(SnapshotSendError::Paused);
         }
+        let len = envelope.head.len();
         if len > snapshot::MAX_HEAD {
             return Err(SnapshotSendError::HeadTooLarge { len, limit: snapshot::MAX_HEAD });
         }
@@ -391,12 +391,13 @@ fn by_lane(envelopes: Vec<Envelope>) -> Vec<((u64, Lane), Vec<Envelope>)> {
 
 /// Starts a peer's threads.
 fn run_lanes(shared: &Arc<TransportState>, peer: &Arc<Peer>) -> io::Result<()> {
-    Lane::ALL.into_iter().try_for_each(|lane| {
-        let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
+    for lane in Lane::ALL {
         let name = format!("oarlock-{}-{:x}", &lane.label()[..3], peer.id);
-        let threads = Arc::clone(&shared.lanes);
-        threads.spawn_lasting(name, move || lane::run(&shared, &peer, lane))
-    })
+        let state = Arc::clone(shared);
+        let peer = Arc::clone(peer);
+        shared.lanes.spawn_lasting(name, move || lane::run(&state, &peer, lane))?;
+    }
+    Ok(())
 }
 
 impl Transport for TcpTransport {

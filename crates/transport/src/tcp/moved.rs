@@ -16,8 +16,10 @@ pub(super) fn follow(shared: &Arc<TransportState>, peer: &Arc<Peer>) {
     if *is_probed || peer.outdated_lane().is_none() {
         return;
     }
-    let (state, moved) = (Arc::clone(shared), Arc::clone(peer));
+
     let name = format!("oarlock-mov-{:x}", peer.id);
+    let state = Arc::clone(shared);
+    let moved = Arc::clone(peer);
     // Without the thread, the lanes stay at the old URL until their connections fail.
     *is_probed = shared.threads.spawn_lasting(name, move || run(&state, &moved)).is_ok();
 }

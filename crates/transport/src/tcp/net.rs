@@ -39,6 +39,12 @@ pub(super) struct AliveSignal {
     pub(super) last_sent: Instant,
 }
 
+impl AliveSignal {
+    fn is_due(&self) -> bool {
+        self.every.is_some_and(|every| self.last_sent.elapsed() >= every)
+    }
+}
+
 /// Buffered, so that a small frame takes one system call. Large bodies bypass the buffer.
 pub(super) type Reader = BufReader<TimedReader>;
 
@@ -60,7 +66,8 @@ impl TimedReader {
 
     /// Sets the deadline for reads to `time` from now. They fail earlier if nothing arrives for `idle_timeout`.
     pub(super) fn set_timeouts(&mut self, time: Duration, idle_timeout: Duration) {
-        (self.deadline, self.idle_timeout) = (Instant::now() + time, idle_timeout);
+        self.deadline = Instant::now() + time;
+        self.idle_timeout = idle_timeout;
     }
 }
 
@@ -68,11 +75,7 @@ impl Read for TimedReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.stream.read_until(self.deadline, self.idle_timeout, buffer)?;
         // Also within a large frame: on a slow link, one can take longer than the other side waits for a keepalive.
-        if self
-            .alive
-            .every
-            .is_some_and(|every| count > 0 && self.alive.last_sent.elapsed() >= every)
-        {
+        if count > 0 && self.alive.is_due() {
             self.alive.last_sent = Instant::now();
             write_frame(&self.stream, &mut self.alive.key, Kind::Alive, b"")?;
         }
@@ -229,11 +232,10 @@ impl ReturnPath {
                 return Ok(Some((header.kind, head)));
             }
         }
-        match (self.ended, self.arrived.is_empty()) {
-            (false, _) => Ok(None),
-            (true, true) => Err(FrameError::Closed),
-            (true, false) => Err(FrameError::Truncated),
+        if !self.ended {
+            return Ok(None);
         }
+        Err(if self.arrived.is_empty() { FrameError::Closed } else { FrameError::Truncated })
     }
 }
 

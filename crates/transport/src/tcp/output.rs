@@ -59,9 +59,14 @@ pub(super) struct Output {
 
 impl Output {
     pub(super) fn new(link: &Link) -> Self {
-        let (stream, key, limits) = (Arc::clone(&link.stream), link.key.clone(), link.limits);
-        let burst = BurstDetector { ended: Instant::now(), in_a_row: 0 };
-        Self { stream, key, limits, unsent: Vec::new(), scratch: Vec::new(), burst }
+        Self {
+            stream: Arc::clone(&link.stream),
+            key: link.key.clone(),
+            limits: link.limits,
+            unsent: Vec::new(),
+            scratch: Vec::new(),
+            burst: BurstDetector { ended: Instant::now(), in_a_row: 0 },
+        }
     }
 
     /// The limits of the frames that the other side reads.

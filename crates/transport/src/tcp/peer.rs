@@ -40,9 +40,7 @@ pub(super) struct Peer {
 
 impl Peer {
     pub(super) fn new(id: u64, urls: Vec<PeerUrl>, options: &TcpOptions) -> Self {
-        let mailbox = || {
-            Mailbox::new(options.queue_envelopes, options.queue_bytes.max(2 * options.max_frame))
-        };
+        let queue_bytes = options.queue_bytes.max(2 * options.max_frame);
         Self {
             id,
             urls: Mutex::new(Urls::new(urls)),
@@ -54,7 +52,7 @@ impl Peer {
             is_probed: Mutex::new(false),
             removed: AtomicBool::new(false),
             listed: AtomicBool::new(false),
-            lanes: [mailbox(), mailbox()],
+            lanes: Lane::ALL.map(|_| Mailbox::new(options.queue_envelopes, queue_bytes)),
         }
     }
 
@@ -129,12 +127,15 @@ impl Peer {
 
     /// The reverse connections to request from the peer, because it cannot be dialled.
     pub(super) fn wanted(&self) -> Vec<Purpose> {
-        let wants = |purpose: &Purpose| match purpose {
-            Purpose::ReverseLane(lane) => self.lane(*lane).wants_reverse(),
+        Purpose::REVERSE.into_iter().filter(|purpose| self.wants(*purpose)).collect()
+    }
+
+    fn wants(&self, purpose: Purpose) -> bool {
+        match purpose {
+            Purpose::ReverseLane(lane) => self.lane(lane).wants_reverse(),
             Purpose::ReverseSnapshot => self.reverse_snapshot.is_wanted(),
             _ => false,
-        };
-        Purpose::REVERSE.into_iter().filter(wants).collect()
+        }
     }
 }
 

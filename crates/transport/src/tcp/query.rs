@@ -13,8 +13,8 @@ use super::url::PeerUrl;
 use crate::codec::{FrameError, FrameLimits, Greeting, Kind};
 use crate::{PeerError, QUERY_MEMBERS, QueryError};
 
-/// The limit for an answer, in bytes.
-const MAX_ANSWER: usize = 1 << 20;
+/// An answer is a head of at most 1 MiB.
+const ANSWER_LIMITS: FrameLimits = FrameLimits { body: 1 << 20, payloads: 0 };
 /// The limit for a question, in bytes.
 const MAX_QUESTION: usize = 32 << 10;
 
@@ -85,10 +85,12 @@ pub(super) fn round_trip(shared: &TransportState, id: u64, timeout: Duration) ->
     let time = timeout.max(Duration::from_millis(1));
     // A stop cannot interrupt the connecting, so that gets the smaller part.
     let timeouts = DialTimeouts { connect: time / 4, handshake: time, write: time };
-    let (hello, limits) =
-        (Greeting::query(QUERY_MEMBERS), FrameLimits { body: MAX_ANSWER, payloads: 0 });
-    let (side, sockets) = (secure::dialling(&shared.options, &url).ok()?, Some(&shared.sockets));
-    let dialled = dial(&url, side, &hello, Some(Bytes::new()), timeouts, limits, sockets).ok()?;
+
+    let hello = Greeting::query(QUERY_MEMBERS);
+    let side = secure::dialling(&shared.options, &url).ok()?;
+    let sockets = Some(&shared.sockets);
+    let dialled =
+        dial(&url, side, &hello, Some(Bytes::new()), timeouts, ANSWER_LIMITS, sockets).ok()?;
     (dialled.kind == Kind::Answer).then_some(dialled.round_trip)
 }
 
@@ -100,31 +102,31 @@ fn ask(
     time: Duration,
 ) -> Result<Bytes, QueryError> {
     let timeouts = DialTimeouts { connect: time, handshake: time, write: time };
-    let limits = FrameLimits { body: MAX_ANSWER, payloads: 0 };
-    let name = || url.as_str().to_owned();
     let hello = Greeting::query(kind);
     let dialled = secure::dialling(options, url)
         .map_err(DialError::Insecure)
-        .and_then(|side| dial(url, side, &hello, Some(payload), timeouts, limits, None))
-        .map_err(|error| match error {
-            DialError::Insecure(error) => {
-                QueryError::Insecure { url: name(), reason: error.to_string() }
-            }
-            DialError::Io(source) => QueryError::Unreachable { url: name(), source },
-            DialError::Stranger(stranger) => QueryError::Stranger { url: name(), stranger },
-            DialError::Frame(source) => QueryError::Broken { url: name(), source },
-            DialError::Refused(refusal) | DialError::WeRefused(refusal) => {
-                QueryError::Refused { url: name(), refusal }
-            }
-            DialError::Stopping => {
-                QueryError::Unreachable { url: name(), source: io::ErrorKind::Interrupted.into() }
-            }
-        })?;
-    match dialled.kind {
-        Kind::Answer => Ok(dialled.head),
-        _ => Err(QueryError::Broken {
-            url: name(),
-            source: FrameError::Malformed("expected an answer"),
-        }),
+        .and_then(|side| dial(url, side, &hello, Some(payload), timeouts, ANSWER_LIMITS, None))
+        .map_err(|error| query_error(url, error))?;
+
+    if dialled.kind != Kind::Answer {
+        let source = FrameError::Malformed("expected an answer");
+        return Err(QueryError::Broken { url: url.as_str().to_owned(), source });
+    }
+    Ok(dialled.head)
+}
+
+fn query_error(url: &PeerUrl, error: DialError) -> QueryError {
+    let url = url.as_str().to_owned();
+    match error {
+        DialError::Insecure(error) => QueryError::Insecure { url, reason: error.to_string() },
+        DialError::Io(source) => QueryError::Unreachable { url, source },
+        DialError::Stranger(stranger) => QueryError::Stranger { url, stranger },
+        DialError::Frame(source) => QueryError::Broken { url, source },
+        DialError::Refused(refusal) | DialError::WeRefused(refusal) => {
+            QueryError::Refused { url, refusal }
+        }
+        DialError::Stopping => {
+            QueryError::Unreachable { url, source: io::ErrorKind::Interrupted.into() }
+        }
     }
 }

@@ -41,19 +41,8 @@ impl Queue {
         while self.waiting.len() >= self.max_envelopes
             || self.bytes.saturating_add(cost) > self.max_bytes
         {
-            // Drops the oldest heartbeat, which is the least useful, but the newest append, so that the others have no
-            // gap.
-            let victim = if self.count_by_shed[Shed::First as usize] > 0 {
-                self.waiting.iter().position(|waiting| waiting.shed == Shed::First)
-            } else if envelope.shed == Shed::Last && self.count_by_shed[Shed::Normal as usize] > 0 {
-                self.waiting.iter().rposition(|waiting| waiting.shed == Shed::Normal)
-            } else {
-                None
-            };
             dropped += 1;
-            let Some(victim) = victim.and_then(|at| self.waiting.remove(at)) else {
-                return dropped;
-            };
+            let Some(victim) = self.remove_victim(envelope.shed) else { return dropped };
             self.subtract(&victim);
         }
 
@@ -61,6 +50,19 @@ impl Queue {
         self.count_by_shed[envelope.shed as usize] += 1;
         self.waiting.push_back(envelope);
         dropped
+    }
+
+    /// Makes room for an envelope of class `new`. Removes the oldest heartbeat, which is the least useful, but the
+    /// newest append, so that the others have no gap. `None` if the new envelope has to go instead.
+    fn remove_victim(&mut self, new: Shed) -> Option<Envelope> {
+        let at = if self.count_by_shed[Shed::First as usize] > 0 {
+            self.waiting.iter().position(|waiting| waiting.shed == Shed::First)
+        } else if new == Shed::Last && self.count_by_shed[Shed::Normal as usize] > 0 {
+            self.waiting.iter().rposition(|waiting| waiting.shed == Shed::Normal)
+        } else {
+            None
+        };
+        self.waiting.remove(at?)
     }
 
     /// Removes and returns the next batch, in order.

@@ -49,11 +49,11 @@ pub(super) fn open(shared: &Arc<TransportState>, peer: &Arc<Peer>, requests: &By
     let (_, pause) = shared.options.backoff;
     for purpose in Requests::read(requests) {
         if peer.reverse_dials.begin(purpose, pause) {
-            let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
             let name = format!("oarlock-rev-{:x}", peer.id);
-            let threads = Arc::clone(&shared.threads);
+            let state = Arc::clone(shared);
+            let peer = Arc::clone(peer);
             // An error means that no thread can be started, or that the transport stops. The peer repeats its request.
-            let _ = threads.spawn(name, move || receive(&shared, &peer, purpose));
+            let _ = shared.threads.spawn(name, move || receive(&state, &peer, purpose));
         }
     }
 }
@@ -83,20 +83,17 @@ fn receive(shared: &Arc<TransportState>, peer: &Arc<Peer>, purpose: Purpose) {
 
     let (mut reader, _registered) = established.dialled.into_reader();
     reader.get_mut().alive().key = established.send;
-    inbound::serve(
-        shared,
-        handler,
-        Connection {
-            id: peer.id,
-            purpose: purpose.received(),
-            stream: Arc::clone(reader.get_ref().stream()),
-            reader,
-            receive: established.receive,
-            opens_reverse: false,
-            _permit: permit,
-            guard,
-        },
-    );
+    let connection = Connection {
+        id: peer.id,
+        purpose: purpose.received(),
+        stream: Arc::clone(reader.get_ref().stream()),
+        reader,
+        receive: established.receive,
+        opens_reverse: false,
+        _permit: permit,
+        guard,
+    };
+    inbound::serve(shared, handler, connection);
 }
 
 /// On the sender's side: a snapshot waits here for the connection that was requested from the peer.
@@ -151,9 +148,13 @@ pub(super) fn snapshot_link(
 ) -> Result<Link, DialError> {
     let message_lane = shared.slot(peer.id, Purpose::Lane(Lane::Message));
     let end = Instant::now() + shared.options.handshake_timeout;
-    let wanted =
+    if !error.is_missing() {
+        return Err(error);
+    }
+
+    let is_wanted =
         || message_lane.opens_reverse() && !shared.threads.is_stopping() && !peer.is_removed();
-    error.is_missing().then(|| peer.reverse_snapshot.wait(end, wanted)).flatten().ok_or(error)
+    peer.reverse_snapshot.wait(end, is_wanted).ok_or(error)
 }
 
 /// A reverse connection that this side has requested and accepted.
@@ -184,10 +185,10 @@ impl Accepted {
     ) -> Option<Self> {
         let peer = shared.peer(id)?;
         match purpose {
-            Purpose::ReverseLane(lane) => peer
-                .lane(lane)
-                .begin_reverse(stream)
-                .then(|| Self::Lane(ReverseLane { peer, lane })),
+            Purpose::ReverseLane(lane) => {
+                let has_begun = peer.lane(lane).begin_reverse(stream);
+                has_begun.then(|| Self::Lane(ReverseLane { peer, lane }))
+            }
             Purpose::ReverseSnapshot => {
                 peer.reverse_snapshot.is_wanted().then_some(Self::Snapshot(peer))
             }

@@ -30,6 +30,9 @@ use crate::{Envelope, Handler, Identity, Lane, Refusal};
 /// is applied, also when a log is replayed.
 const REPLACEMENT_TIME: Duration = Duration::from_secs(10);
 
+/// The advice in the log when no process, or another one than the peer, answers.
+const CHECK_PEER: &str = "; check that it is running, and reachable at its peer URLs";
+
 pub(super) struct TransportState {
     pub(super) identity: Identity,
     pub(super) options: TcpOptions,
@@ -152,10 +155,12 @@ impl TransportState {
     ) -> Result<(PeerUrl, Established), DialError> {
         let Some(handler) = self.handler.get() else { return Err(DialError::Stopping) };
         let Some(url) = peer.urls.lock().pick() else { return Err(DialError::Stopping) };
-        let result = self.handshake(handler, peer, &url, purpose);
-        let Err(error) = result else {
-            *peer.displaced_since.lock() = None;
-            return result.map(|established| (url, established));
+        let error = match self.handshake(handler, peer, &url, purpose) {
+            Ok(established) => {
+                *peer.displaced_since.lock() = None;
+                return Ok((url, established));
+            }
+            Err(error) => error,
         };
         if matches!(error, DialError::Stopping) || self.threads.is_stopping() {
             return Err(DialError::Stopping);
@@ -164,13 +169,18 @@ impl TransportState {
         peer.urls.lock().failed(&url);
         self.counters.peer(peer.id, |stats| stats.connect_failures += 1);
         self.log_dial_error(peer, &url, purpose, &error);
+        self.report_dial_error(peer.id, purpose, &error);
+        Err(error)
+    }
 
-        match &error {
+    /// Counts the cause of a failed attempt, and passes a refusal to the handler.
+    fn report_dial_error(&self, id: u64, purpose: Purpose, error: &DialError) {
+        match error {
             // The handler gets refusals only from ordinary lanes.
             DialError::Refused(refusal) if purpose != purpose.received() => {
-                self.counters.refused_us(peer.id, refusal);
+                self.counters.refused_us(id, refusal);
             }
-            DialError::Refused(refusal) => self.refused_by(peer.id, refusal),
+            DialError::Refused(refusal) => self.refused_by(id, refusal),
             DialError::WeRefused(refusal) => self.counters.refused(refusal),
             DialError::Stranger(stranger) => {
                 self.counters.update(|stats| increment(&mut stats.faults, stranger.label()));
@@ -181,7 +191,6 @@ impl TransportState {
             }
             DialError::Insecure(TlsFailure::Io(_)) | DialError::Io(_) | DialError::Stopping => {}
         }
-        Err(error)
     }
 
     /// Whether the peer completes a handshake at one of its URLs. The handler hears of no refusal, because the lane is
@@ -210,24 +219,26 @@ impl TransportState {
     /// own, so that they do not hide a warning that follows.
     fn log_dial_error(&self, peer: &Peer, url: &PeerUrl, purpose: Purpose, error: &DialError) {
         use log::Level::{Info, Warn};
-        let displaced_for =
-            || peer.displaced_since.lock().get_or_insert_with(Instant::now).elapsed();
         let (level, label, advice) = match error {
             DialError::Refused(Refusal::Busy) => (Info, error.label(), ""), // the peer starts, or warns itself
             DialError::Refused(refusal) if refusal.is_before_joining() => (Info, "joining", ""),
-            DialError::Refused(Refusal::WrongMember { .. })
-                if displaced_for() < REPLACEMENT_TIME =>
-            {
-                (Info, "replaced", ", which may have replaced it")
+            DialError::Refused(Refusal::WrongMember { .. }) => {
+                let displaced_for =
+                    peer.displaced_since.lock().get_or_insert_with(Instant::now).elapsed();
+                if displaced_for < REPLACEMENT_TIME {
+                    (Info, "replaced", ", which may have replaced it")
+                } else {
+                    (Warn, error.label(), CHECK_PEER)
+                }
             }
-            _ if error.is_missing() => {
-                (Warn, error.label(), "; check that it is running, and reachable at its peer URLs")
-            }
+            _ if error.is_missing() => (Warn, error.label(), CHECK_PEER),
             _ => (Warn, error.label(), ""),
         };
 
         if self.log_limiter.may_log(label, peer.id) {
-            let (id, url, stream) = (peer.id, url.as_str(), purpose.label());
+            let id = peer.id;
+            let url = url.as_str();
+            let stream = purpose.label();
             log::log!(
                 level,
                 "cannot connect to member {id:x} at {url} ({stream} stream): {error}{advice}"
@@ -259,16 +270,11 @@ impl TransportState {
         let (_, theirs) = Greeting::read(&dialled.head).map_err(DialError::WeRefused)?;
 
         let mut established = dialled.establish(&ours, &theirs);
-        self.check_welcome(handler, peer.id, theirs).map_err(|refusal| {
-            let head = refusal.encode();
-            let _ = write_frame(
-                &established.dialled.stream,
-                &mut established.send,
-                Kind::Refusal,
-                &head,
-            );
-            DialError::WeRefused(refusal)
-        })?;
+        if let Err(refusal) = self.check_welcome(handler, peer.id, theirs) {
+            let stream = &established.dialled.stream;
+            let _ = write_frame(stream, &mut established.send, Kind::Refusal, &refusal.encode());
+            return Err(DialError::WeRefused(refusal));
+        }
         Ok(established)
     }
 
@@ -382,7 +388,8 @@ impl TransportState {
         self.reporter.unreachable(id);
 
         if self.log_limiter.may_log("too_large", id) {
-            let (bytes, payloads) = (envelope.content_len(), envelope.payloads.len());
+            let bytes = envelope.content_len();
+            let payloads = envelope.payloads.len();
             let FrameLimits { body: max_bytes, payloads: max_payloads } = limits;
             log::error!(
                 "dropped a message of type {} with {bytes} bytes in {payloads} payloads to {}: a frame to it \

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::Shutdown;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::backoff::Backoff;
 use super::dial::{DialError, Link};
@@ -86,11 +86,12 @@ impl<'a> Connector<'a> {
     }
 
     fn attempt(&mut self) -> Result<SnapshotLink, DialError> {
-        let link;
-        (link, self.is_reverse) = match self.shared.connect(self.peer, Purpose::Snapshot) {
+        let (link, is_reverse) = match self.shared.connect(self.peer, Purpose::Snapshot) {
             Ok((_, link)) => (link, false),
             Err(error) => (reverse::snapshot_link(self.shared, self.peer, error)?, true),
         };
+        self.is_reverse = is_reverse;
+
         let registered = self.peer.snapshot_sockets.register(&link.stream);
         Ok(SnapshotLink { link, _registered: registered.ok_or(DialError::Stopping)? })
     }
@@ -99,10 +100,13 @@ impl<'a> Connector<'a> {
     fn pause(&mut self, deadline: Instant) -> bool {
         let end = Instant::now() + self.backoff.pause();
         while Instant::now() < deadline && !self.peer.is_removed() {
-            match end.saturating_duration_since(Instant::now()) {
-                Duration::ZERO => return true,
-                left if self.shared.threads.sleep(left.min(POLL_INTERVAL)) => break,
-                _ => {}
+            let left = end.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return true;
+            }
+            let is_stopping = self.shared.threads.sleep(left.min(POLL_INTERVAL));
+            if is_stopping {
+                break;
             }
         }
         false

@@ -47,9 +47,9 @@ pub(super) fn receive(
             begin(shared, handler, &connection, head, start).ok_or(Refusal::Busy)
         }
         Ok(Opening::Resume { transfer_id }) => {
-            let unknown =
-                || Refusal::rejected("the receiver has restarted, or has given up this snapshot");
-            shared.incoming_snapshots.resume(connection.id, transfer_id).ok_or_else(unknown)
+            shared.incoming_snapshots.resume(connection.id, transfer_id).ok_or_else(|| {
+                Refusal::rejected("the receiver has restarted, or has given up this snapshot")
+            })
         }
         Err(error) => return connection.end(shared, &error),
     };
@@ -90,9 +90,10 @@ fn begin(
         return None;
     }
 
-    let (for_thread, handler) = (Arc::clone(shared), Arc::clone(handler));
-    let run = move || call.run(&for_thread, &*handler, head, &earlier);
-    shared.threads.spawn(format!("oarlock-store-{:x}", connection.id), run).ok()?;
+    let name = format!("oarlock-store-{:x}", connection.id);
+    let state = Arc::clone(shared);
+    let handler = Arc::clone(handler);
+    shared.threads.spawn(name, move || call.run(&state, &*handler, head, &earlier)).ok()?;
     Some(transfer)
 }
 
@@ -111,7 +112,8 @@ impl HandlerCall {
         head: Bytes,
         earlier: &[Arc<Transfer>],
     ) {
-        let (transfer, from) = (&self.transfer, self.transfer.from);
+        let transfer = &self.transfer;
+        let from = transfer.from;
         let deadline = Instant::now() + shared.options.handshake_timeout;
         let are_earlier_finished =
             earlier.iter().all(|earlier| earlier.wait_until_finished(deadline));
@@ -131,7 +133,9 @@ impl HandlerCall {
             Ok(()) => stats.snapshots_received += 1,
             Err(_) => stats.snapshots_refused += 1,
         });
-        if let (Err(refusal), None) = (&answer, transfer.abort_reason()) {
+        if let Err(refusal) = &answer
+            && transfer.abort_reason().is_none()
+        {
             shared.record_refusal(from, refusal);
         }
         self.answer = Some(answer);
@@ -166,7 +170,7 @@ fn serve(shared: &TransportState, connection: &mut Connection, transfer: &Transf
         Err(ReadError::SenderFailed(refusal)) => transfer.abort(Abort::SenderFailed(refusal)),
         // No refusal is sent, because the sender would take it for the answer.
         Err(ReadError::Broken(error)) if transfer.is_resumable() => {
-            if connection.guard.is_current() && !shared.threads.is_stopping() {
+            if !connection.is_ended_here(shared) {
                 shared.record_fault(connection.id, &error);
             }
         }
@@ -179,11 +183,8 @@ fn serve(shared: &TransportState, connection: &mut Connection, transfer: &Transf
 
     // The sender may notice the break one idle timeout later than this side.
     let waits = transfer.is_resumable() && !options.snapshot_grace.is_zero();
-    transfer.suspend(if waits {
-        options.snapshot_grace + options.idle_timeout
-    } else {
-        Duration::ZERO
-    });
+    let grace = if waits { options.snapshot_grace + options.idle_timeout } else { Duration::ZERO };
+    transfer.suspend(grace);
 }
 
 fn read_content(

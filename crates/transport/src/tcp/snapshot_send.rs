@@ -30,38 +30,46 @@ pub(super) fn send(
     permit: Arc<SnapshotPermit>,
 ) -> Result<(), SnapshotSendError> {
     let _sending = shared.counters.raise(peer.id, |stats| &mut stats.snapshots_sending);
-    let mut connector = Connector::new(shared, peer);
-    let result = connector.connect().and_then(|connection| {
-        let transfer_id = connection.link.resumes_snapshots.then(crate::identity::random_id);
-        if transfer_id.is_none() && envelope.len == SnapshotEnvelope::UNKNOWN_LEN {
-            return Err(SnapshotSendError::LengthRequired);
-        }
-
-        let now = Instant::now();
-        let mut sender = Sender {
-            shared,
-            peer,
-            transfer_id,
-            source: Source::spawn(&shared.threads, envelope, content, permit),
-            window: Window::default(),
-            digest: None,
-            reservation: None,
-            last_reply: now,
-            last_write: now,
-            last_progress: now,
-        };
-        let result = sender.run(envelope, &mut connector, connection);
-        sender.source.close();
-        result
-    });
-
-    match result {
+    match transfer(shared, peer, envelope, content, permit) {
         Err(_) if peer.is_removed() => Err(SnapshotSendError::PeerRemoved),
         Err(SnapshotSendError::Lost(_)) if shared.threads.is_stopping() => {
             Err(SnapshotSendError::Stopped)
         }
         result => result,
     }
+}
+
+/// Connects to the receiver, and runs the transfer to its end.
+fn transfer(
+    shared: &TransportState,
+    peer: &Peer,
+    envelope: &SnapshotEnvelope,
+    content: Box<dyn Read + Send>,
+    permit: Arc<SnapshotPermit>,
+) -> Result<(), SnapshotSendError> {
+    let mut connector = Connector::new(shared, peer);
+    let connection = connector.connect()?;
+    let transfer_id = connection.link.resumes_snapshots.then(crate::identity::random_id);
+    if transfer_id.is_none() && envelope.len == SnapshotEnvelope::UNKNOWN_LEN {
+        return Err(SnapshotSendError::LengthRequired);
+    }
+
+    let now = Instant::now();
+    let mut sender = Sender {
+        shared,
+        peer,
+        transfer_id,
+        source: Source::spawn(&shared.threads, envelope, content, permit),
+        window: Window::default(),
+        digest: None,
+        reservation: None,
+        last_reply: now,
+        last_write: now,
+        last_progress: now,
+    };
+    let result = sender.run(envelope, &mut connector, connection);
+    sender.source.close();
+    result
 }
 
 /// Why the sender leaves a connection.
@@ -181,7 +189,8 @@ impl Sender<'_> {
         self.window.rewind();
         self.shared.counters.peer(self.peer.id, |stats| stats.snapshots_resumed += 1);
         if self.shared.may_log("snapshot_resumed", self.peer.id) {
-            let (peer, offset) = (self.peer, self.window.sent_offset());
+            let peer = self.peer;
+            let offset = self.window.sent_offset();
             log::info!(
                 "the snapshot to {peer} continues at byte {offset}, after its connection broke"
             );

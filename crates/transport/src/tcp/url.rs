@@ -70,9 +70,9 @@ impl PeerUrl {
             return Err("no usable host, expected http://host:port");
         }
 
-        let digits = port.bytes().all(|byte| byte.is_ascii_digit());
+        let is_digits = port.bytes().all(|byte| byte.is_ascii_digit());
         let port = match port.parse() {
-            Ok(port) if port > 0 && digits => port,
+            Ok(port) if port > 0 && is_digits => port,
             _ => return Err("no usable port, expected http://host:port"),
         };
 
@@ -116,13 +116,19 @@ impl PeerUrl {
 /// The address and the zone in the text between brackets. RFC 6874 writes `%25` before a zone, and most people `%`.
 /// `oarlock-membership` has the same rule, and neither crate depends on the other.
 fn ipv6(text: &str) -> Option<(&str, Option<&str>)> {
-    let (address, zone) =
-        text.split_once('%').map_or((text, None), |(address, zone)| (address, Some(zone)));
-    let zone =
-        zone.map(|zone| zone.strip_prefix("25").filter(|rest| !rest.is_empty()).unwrap_or(zone));
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    let is_name = zone.is_none_or(|zone| !zone.is_empty() && zone.bytes().all(is_allowed));
-    (is_name && address.parse::<Ipv6Addr>().is_ok()).then_some((address, zone))
+    let (address, zone) = match text.split_once('%') {
+        Some((address, zone)) => (address, Some(zone_name(zone)?)),
+        None => (text, None),
+    };
+    address.parse::<Ipv6Addr>().is_ok().then_some((address, zone))
+}
+
+/// The zone in the text after `%`, if it is a valid one.
+fn zone_name(text: &str) -> Option<&str> {
+    let zone = text.strip_prefix("25").filter(|rest| !rest.is_empty()).unwrap_or(text);
+    let is_allowed =
+        zone.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte));
+    (is_allowed && !zone.is_empty()).then_some(zone)
 }
 
 /// The URLs of a peer, and the one in use. It stays in use until it fails, as in etcd's `urlPicker`.
@@ -164,10 +170,13 @@ impl Urls {
 
 impl fmt::Display for Urls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.all.iter().enumerate().try_for_each(|(at, url)| {
-            f.write_str(if at == 0 { "" } else { ", " })?;
-            f.write_str(url.as_str())
-        })
+        for (at, url) in self.all.iter().enumerate() {
+            if at > 0 {
+                f.write_str(", ")?;
+            }
+            f.write_str(url.as_str())?;
+        }
+        Ok(())
     }
 }
 

@@ -41,7 +41,10 @@ impl IncomingSnapshots {
     pub(in crate::tcp) fn resume(&self, from: u64, transfer_id: u64) -> Option<Arc<Transfer>> {
         let newest = self.0.lock().iter().rfind(|newest| newest.from == from).cloned()?;
         let is_same = newest.start.transfer_id == Some(transfer_id);
-        (is_same && newest.resume()).then_some(newest)
+        if !is_same {
+            return None;
+        }
+        newest.resume().then_some(newest)
     }
 
     /// Ends the transfers of the senders that `is_affected` selects.

@@ -45,14 +45,21 @@ impl Source {
         content: Box<dyn Read + Send>,
         permit: Arc<SnapshotPermit>,
     ) -> Self {
-        let ((sender, pieces), (_closed, closed)) = (sync_channel(1), sync_channel(0));
-        let (declared, digest) = (envelope.len, ContentDigest::default());
-        let reader =
-            ContentReader { content, declared, digest, at_end: false, _permit: permit, _closed };
+        let (sender, pieces) = sync_channel(1);
+        let (_closed, closed) = sync_channel(0);
+        let reader = ContentReader {
+            content,
+            declared: envelope.len,
+            digest: ContentDigest::default(),
+            at_end: false,
+            _permit: permit,
+            _closed,
+        };
         // If no thread can be started, `sender` is dropped, and `next` reports that.
         let _ =
             threads.spawn(format!("oarlock-read-{:x}", envelope.to), move || reader.run(&sender));
-        let mut source = Self { pieces, closed, left: declared, end_deadline: None };
+
+        let mut source = Self { pieces, closed, left: envelope.len, end_deadline: None };
         source.advance(0);
         source
     }
@@ -131,9 +138,13 @@ impl ContentReader {
 
     /// Reads up to `max_len` bytes. Returns none only at the end of the content.
     fn read_chunk(&mut self, max_len: usize) -> io::Result<Bytes> {
-        let (mut chunk, mut filled, started) = (vec![0; max_len], 0, Instant::now());
-        while !self.at_end && filled < max_len && (filled == 0 || started.elapsed() < MAX_FILL_TIME)
-        {
+        let mut chunk = vec![0; max_len];
+        let mut filled = 0;
+        let started = Instant::now();
+        while !self.at_end && filled < max_len {
+            if filled > 0 && started.elapsed() >= MAX_FILL_TIME {
+                break;
+            }
             match read_source(&mut self.content, &mut chunk[filled..]) {
                 Ok(0) => self.at_end = true,
                 Ok(count) => filled += count,

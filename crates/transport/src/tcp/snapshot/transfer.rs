@@ -182,7 +182,8 @@ impl Transfer {
             if state.abort.is_some() || state.is_superseded || has_panicked {
                 return false;
             }
-            (state.resume_by, state.is_replying) = (None, true);
+            state.resume_by = None;
+            state.is_replying = true;
             true
         })
     }
@@ -203,7 +204,11 @@ impl Transfer {
 
     /// Records the handler's answer; `None` if it has panicked or was never called.
     pub(in crate::tcp) fn finish(&self, answer: Option<Result<(), Refusal>>) {
-        self.update(|state| (state.is_finished, state.answer, state.chunk) = (true, answer, None));
+        self.update(|state| {
+            state.is_finished = true;
+            state.answer = answer;
+            state.chunk = None;
+        });
     }
 
     pub(in crate::tcp) fn is_finished(&self) -> bool {
@@ -257,8 +262,10 @@ struct Content<'a> {
 impl Read for Content<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.chunk.is_empty() && !buffer.is_empty() {
-            let aborted = |reason| io::Error::new(io::ErrorKind::ConnectionAborted, reason);
-            self.chunk = self.transfer.next_chunk().map_err(aborted)?;
+            self.chunk = self
+                .transfer
+                .next_chunk()
+                .map_err(|reason| io::Error::new(io::ErrorKind::ConnectionAborted, reason))?;
         }
         let count = self.chunk.len().min(buffer.len());
         self.chunk.copy_to_slice(&mut buffer[..count]);

@@ -55,7 +55,8 @@ impl Window {
             return Err(FrameError::Malformed("an acknowledgement outside the snapshot's window"));
         }
 
-        let freed = offset - std::mem::replace(&mut self.acknowledged_offset, offset);
+        let freed = offset - self.acknowledged_offset;
+        self.acknowledged_offset = offset;
         let mut left = freed as usize;
         while let Some(chunk) = self.sent.front_mut() {
             if chunk.len() > left {

@@ -268,7 +268,8 @@ impl ReceiveBuffer {
     /// Takes bytes from the system, if none are left.
     fn receive(&mut self, mut socket: &TcpStream) -> io::Result<()> {
         if self.is_empty() {
-            (self.used, self.end) = (0, 0);
+            self.used = 0;
+            self.end = 0;
             self.buffer.resize(RECEIVE_BUFFER, 0);
             self.end = socket.read(&mut self.buffer)?;
         }
