@@ -21,6 +21,7 @@ pub(crate) fn decide<E>(
     if let Decision::Wait { reason: Some(reason), .. } = decision {
         return wait(reason);
     }
+
     let Some((id, planned)) = admission.planned() else { return Ok(Next::Done(())) };
     // A survivor has to be stopped for its rescue, so its silence does not end this wait.
     if let Some(peer) =
@@ -28,10 +29,12 @@ pub(crate) fn decide<E>(
     {
         return wait(Unwelcome::peer_has_data(Some(peer.url.clone())));
     }
+
     if delay.is_zero() {
         return Ok(Next::Done(()));
     }
     check_diallers(id, planned, evidence).map_err(&refusal)?;
+
     // A late founder need not listen, because the cluster exists without it.
     let running = answers.iter().filter(|answer| matches!(answer, Answer::Member(_))).count();
     let is_late = 2 * running > planned.members().len();
@@ -97,6 +100,7 @@ pub(crate) fn check_diallers(
             (_, false) => return Err(Unwelcome::dialled(theirs, expected)),
         }
     }
+
     for (dialler, urls) in &diallers.fellows {
         // A hello has a summary once the cluster has a history id.
         let has_history = diallers.summaries.contains_key(dialler);

@@ -105,6 +105,7 @@ impl<'a> Rounds<'a> {
             Some(identity) => Some(self.port.listen(identity, self.responder(&is_asked))?),
             None => None,
         };
+
         let (began, mut survivor_asked, mut last_answers) = (network.now(), None, BTreeMap::new());
         let (mut waits_since, mut logged) = (began, None);
         loop {
@@ -114,6 +115,7 @@ impl<'a> Rounds<'a> {
             if is_asked.swap(false, Ordering::Relaxed) {
                 survivor_asked = Some(listened);
             }
+
             let mut departed = Vec::new();
             for peer in &peers {
                 match peer.with_answer() {
@@ -125,11 +127,13 @@ impl<'a> Rounds<'a> {
                 }
             }
             survivor_asked.take_if(|_| last_answers.values().any(Peer::has_only_log));
+
             let is_peer_busy = listened < self.asker.patience()
                 && peers.iter().any(|peer| matches!(peer.answer, Err(QueryError::Broken { .. })));
             let evidence =
                 Evidence { peers, departed, diallers, listened, survivor_asked, is_peer_busy };
             let next = decide(evidence, &mut self.urls).await?;
+
             let left = began.saturating_add(self.timeout).saturating_sub(network.now());
             match next {
                 Next::Done(result) => return Ok(result),
@@ -171,6 +175,7 @@ impl<'a> Rounds<'a> {
         let lists = lists.await;
         let has_no_node = ends.iter().zip(&lists).map(|both| matches!(both, (Ok(_), Ok(None))));
         let plans = asker.follow_up(urls.iter().zip(has_no_node), QUERY_PLAN).await;
+
         let mut peers = Vec::new();
         for (((url, end), list), plan) in urls.iter().zip(ends).zip(lists).zip(plans) {
             let log_end = end.as_ref().ok().cloned().flatten();

@@ -138,6 +138,7 @@ impl Markers {
             owners.extend(self.read_json::<Owner>(path)?);
         }
         owners.dedup();
+
         // A rescue by release 4d61b38 has left the file as it was.
         let is_rescued = !self.former_urls()?.is_empty();
         let is_current = |owner: &Owner| owner.cluster != 0 && (owner.rescues > 0 || !is_rescued);

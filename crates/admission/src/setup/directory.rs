@@ -125,6 +125,7 @@ impl Disk {
             let is_lost = names.iter().any(|name| name.as_encoded_bytes().ends_with(b".snap"));
             return Ok((if is_lost { Log::Lost } else { Log::Missing }, None));
         }
+
         let log = self.log.clone().open().map_err(|error| self.not_opened(error))?;
         let holds_member = is_initialised(&log).map_err(|error| self.not_booted(error.into()))?;
         Ok((if holds_member { Log::HoldsMember } else { Log::Empty }, Some(log)))
@@ -195,6 +196,7 @@ impl Disk {
                 free => break free,
             }
         };
+
         with_path(&snapshots, self.vfs.rename(&snapshots, &aside))?;
         with_path(&self.dir, self.vfs.sync_dir(&self.dir))?;
         log::warn!(

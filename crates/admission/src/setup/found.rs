@@ -43,9 +43,11 @@ impl StartingMember<'_> {
             None => Admission::found(id, &cluster)
                 .or_any_of(self.intent.adoptable_levels.iter().copied().map(at)),
         };
+
         let delay = self.intent.founding_delay;
         let mut rounds = self.rounds(DEFAULT_TIMEOUT).surveying(&admission, delay);
         rounds.is_blank = |peer| LogEnd::told_by(peer).is_some_and(|end| end.has_just_founded());
+
         let decide = async |mut evidence: Evidence, _: &mut _| {
             self.check_applications(&mut evidence.peers).await?;
             if may_warn && let Some((_, ours)) = admission.planned() {
@@ -80,6 +82,7 @@ impl StartingMember<'_> {
             Unwelcome::AlreadyBootstrapped { .. } => SetupError::InUse { url: self.intent.url() },
             other => SetupError::Unwelcome(other),
         };
+
         let decide = async |mut evidence: Evidence, _: &mut _| {
             self.check_applications(&mut evidence.peers).await?;
             // A silent peer may be the only one with data.
@@ -89,6 +92,7 @@ impl StartingMember<'_> {
                 };
                 return self.try_members(evidence, Applicant::Founder(cluster.id()), join).await;
             }
+
             // The wait for the last founder has left time for dials, even without a delay.
             founding::check_diallers(id, &cluster, &evidence).map_err(refusal)?;
             let (admission, delay) =

@@ -193,6 +193,7 @@ impl Call<'_> {
         if member.is_started() || !member.is_learner {
             return Ok(Some(member.is_started()));
         }
+
         let is_remembered = if leader == self.handler.id {
             self.remembers(member.id).await
         } else {
@@ -219,12 +220,14 @@ impl Call<'_> {
             cluster = node.cluster()?; // first: a replacement names these members, and fails if they have changed since
             has_run = self.has_run(&request.url, status.leader).await?;
         }
+
         let needed = node.status()?.levels.in_log;
         let reads = Levels::new(request.reads.0, request.reads.1);
         let urls = [std::slice::from_ref(&request.url), &request.other_urls].concat();
         let JoinRules { is_open, listed, replaces, has_tls, .. } = &self.handler.rules;
         let is_listed = urls.iter().all(|url| listed.iter().any(|listed| same_url(listed, url)));
         let may_replace = *replaces && request.replace && (is_listed || *is_open && *has_tls);
+
         match has_run {
             None if !(*is_open || is_listed) => Ok(JoinAnswer::NotInvited), // only invited URLs join (M10)
             Some(true) if !may_replace => Ok(JoinAnswer::Started),
@@ -256,6 +259,7 @@ impl Call<'_> {
     async fn add(&self, urls: &[String], cluster: &Cluster) -> Result<JoinAnswer, String> {
         let addition = ChangeRequest::add_future_voter(self.new_member(urls, cluster));
         let Err(reason) = self.change(addition).await else { return Ok(JoinAnswer::Listed) };
+
         let levels = self.node.status()?.levels;
         let silent = levels.held_back_by.iter().filter(|member| member.reads.is_none());
         let silent: Vec<_> = silent
@@ -290,6 +294,7 @@ impl Call<'_> {
         let limit = self.node.max_learners()?.unwrap_or(cluster.max_learners());
         let Replacement { old, is_voter, rest } =
             Replacement::plan(cluster, url, is_waiting, runs, limit)?;
+
         let (level, needed) = (cluster.levels().library, self.level_of_additions(cluster)?);
         if level < needed {
             check_upgrade(&self.node.status()?.levels, needed, reads)?;
@@ -300,6 +305,7 @@ impl Call<'_> {
                 ));
             }
         }
+
         let removal = Change::Remove(old);
         let changed = match is_voter {
             // This level has no conditional changes, and the upgrade waits for the lost member.
@@ -346,6 +352,7 @@ impl Replacement {
         if runs(old) || !is_waiting {
             return Err(format!("the earlier member at {url} runs, or the URL does not lead here"));
         }
+
         // A learner does not wait, or two that are lost would wait for each other.
         if let Some(joiner) =
             cluster.learners().find(|learner| cluster.awaits_promotion(learner.id))
@@ -354,6 +361,7 @@ impl Replacement {
             let urls = joiner.peer_urls.join(", ");
             return Err(format!("the member at {urls} has to catch up first, or be removed"));
         }
+
         let ready = cluster.ready_to_remove(old.id, runs);
         ready.map_err(|error| format!("the earlier member cannot be removed: {error}"))?;
         let mut rest = cluster.clone();

@@ -69,6 +69,7 @@ impl StartingMember<'_> {
         if self.intent.goal == Goal::JoinAsListed && applicant == Applicant::Joiner {
             rounds.timeout = rounds.timeout.min(DEFAULT_TIMEOUT); // as in etcd, a wrong list fails soon
         }
+
         let decide = async |mut evidence: Evidence, _: &mut _| {
             self.check_applications(&mut evidence.peers).await?;
             self.try_members(evidence, applicant, &request).await
@@ -90,6 +91,7 @@ impl StartingMember<'_> {
             let error = SetupError::NoCluster { silent: Vec::new(), reasons: vec![reason.clone()] };
             return Ok(Next::Wait(format!("waiting, because {reason}"), error));
         }
+
         let only_joins = applicant == Applicant::Joiner
             && matches!(self.intent.goal, Goal::Join | Goal::JoinAsListed);
         let (mut silent, mut reasons, mut failures) = (Vec::new(), Vec::new(), Vec::new());
@@ -108,6 +110,7 @@ impl StartingMember<'_> {
         {
             return Err(failures.remove(0));
         }
+
         let advice = waits::advice(&evidence, &self.intent, applicant);
         for peer in evidence.peers.into_iter().filter(|peer| peer.cluster().is_none()) {
             let reason = waits::without_cluster(&peer, applicant);
@@ -120,6 +123,7 @@ impl StartingMember<'_> {
             }
         }
         reasons.extend(advice.map(String::from));
+
         let text = format!("waiting to join or bootstrap a cluster: {}", reasons.join("; "));
         // A plain join reports one peer's error. An answer says more than a member that is down.
         let failure =
@@ -139,6 +143,7 @@ impl StartingMember<'_> {
         if self.intent.goal != Goal::JoinAsListed {
             return self.request_join(url, replace).await;
         }
+
         let peer = evidence.peers.iter().find(|peer| peer.url == url);
         let cluster = peer.and_then(|peer| peer.cluster()).ok_or_else(|| no_node(url))?;
         let find = |cluster: &Cluster| {
@@ -148,6 +153,7 @@ impl StartingMember<'_> {
         // That report may be outdated, so no other one may show that the member has run.
         let knows_more = |report: &&Cluster| find(cluster).is_ok_and(|own| has_run(report, own.id));
         let cluster = evidence.clusters().find(knows_more).unwrap_or(cluster).clone();
+
         match find(&cluster) {
             Ok(own) => Ok(Boot::Join { id: own.id, cluster }),
             // A founder has its name from the beginning, whether it has run or not (M15).
@@ -187,6 +193,7 @@ impl StartingMember<'_> {
         if answer != JoinAnswer::Started {
             return self.follow(answer, member).await;
         }
+
         // A founder has its name from the beginning, so that answer does not show that it has run.
         let cluster = self.members_of(member).await?;
         if let Some(id) = cluster.member_by_peer_url(&self.intent.url()).map(|own| own.id)
@@ -199,6 +206,7 @@ impl StartingMember<'_> {
                 Err(SetupError::Level { needed, reads })
             };
         }
+
         if replace && !self.is_replacement.replace(true) {
             log::warn!(
                 target: LOG_TARGET,
@@ -222,6 +230,7 @@ impl StartingMember<'_> {
         if has_run(cluster, id) {
             return Ok(None);
         }
+
         let others = cluster
             .members()
             .filter(|member| member.id != id)
@@ -240,6 +249,7 @@ impl StartingMember<'_> {
             let reason = "no leader of this release confirms that this member has never run";
             return Err(not_admitted(&others.join(", "), &reason));
         };
+
         let known = self.members_of(leader).await?;
         let is_unused =
             known.id() == cluster.id() && known.member(id).is_some() && !has_run(&known, id);
@@ -274,6 +284,7 @@ impl StartingMember<'_> {
             }
             JoinAnswer::Later(reason) => return Err(not_admitted(member, &reason)),
         }
+
         let cluster = self.members_of(member).await?;
         match cluster.member_by_peer_url(&url) {
             None => Err(SetupError::NotInvited { url }),

@@ -155,9 +155,11 @@ pub(super) fn next(intent: &Intent, directory: &Directory, progress: &Progress) 
             Step::Refuse(Obstacle::Fault)
         };
     }
+
     if let Some(booted) = progress.booted {
         return after_boot(intent, booted, progress);
     }
+
     match (directory.log, intent.goal) {
         (Log::Unopened, _) => Step::OpenLog,
         (Log::HoldsMember, Goal::Rescue(rescue)) => {
@@ -186,6 +188,7 @@ fn start_node(question: Question, intent: &Intent, log: Log, progress: &Progress
     if !progress.is_checked {
         return Step::CheckLocally;
     }
+
     // The snapshots show that a member has run here, so only a newly added member may take their place (M15).
     if log == Log::Lost {
         match progress.expects_new_member {
@@ -195,6 +198,7 @@ fn start_node(question: Question, intent: &Intent, log: Log, progress: &Progress
             _ => {} // the peers' refusal says more than the lost log
         }
     }
+
     match &progress.admitted {
         None => Step::Ask(question),
         Some(_) if log != Log::Empty => Step::CreateLog,
@@ -226,11 +230,13 @@ fn restart_as_standalone_node(
     if !progress.is_checked {
         return Step::CheckLocally;
     }
+
     // The marker precedes any refusal, because a supervisor repeats the start until the others happen to be silent.
     // With `RescueGuard::Ignore` the marker would cancel a rescue that is interrupted, so only a refusal sets it.
     if guard == RescueGuard::AwaitMajority && progress.marked.is_none() {
         return Step::Mark(Marker::RescueOrdered);
     }
+
     if directory.is_newly_restored && rescue.asks {
         return Step::Ask(Question::Restored { is_rescue: true });
     }
@@ -243,6 +249,7 @@ fn restart_as_standalone_node(
         Some(RescueNeed::Rescue { former_urls }) => former_urls.clone(),
         None | Some(RescueNeed::Alone) => Vec::new(),
     };
+
     if !matches!(progress.marked, Some(Marker::RescueBegins(_))) {
         return Step::Mark(Marker::RescueBegins(former_urls));
     }
@@ -263,6 +270,7 @@ fn repair(intent: &Intent, directory: &Directory, progress: &Progress) -> Step {
     if intent.others().is_empty() {
         return Step::Refuse(Obstacle::Alone);
     }
+
     let Some(confirmed) = progress.confirmed else { return Step::Ask(Question::ConfirmOwner) };
     // The marker lets a member go on after its own request has removed it. A member that others have removed gets no
     // such right, and needs the marker only for the move.
@@ -277,6 +285,7 @@ fn after_boot(intent: &Intent, booted: Booted, progress: &Progress) -> Step {
     if progress.marked != Some(Marker::Booted) {
         return Step::Mark(Marker::Booted);
     }
+
     let rechecks = match intent.recheck {
         Recheck::Never => false,
         Recheck::SoleFounder => booted.is_sole_founder,

@@ -155,6 +155,7 @@ impl StartingMember<'_> {
         }
         let damaged = || LogEnd::of_damaged(claim.owner.cluster, claim.owner.member);
         rounds.log = Some((json(&()), claim.log_end.clone().unwrap_or_else(damaged)));
+
         let cause = Cell::new("");
         let ask = async |url: &str, _: &Evidence| {
             // The requests to other peers may have taken seconds, in which another process can get this URL.
@@ -204,6 +205,7 @@ impl StartingMember<'_> {
         if !holds(committed).await? {
             return Err(refusal(&claim.damage, HAS_ONLY_COPY));
         }
+
         // Other data at the same index and term shows that a majority on older copies has led that term again.
         if let Some(proposal) = claim.proposal
             && holds(EntryId { crc: None, ..proposal }).await?
@@ -211,6 +213,7 @@ impl StartingMember<'_> {
         {
             return Err(refusal(&claim.damage, HAS_ONLY_COPY));
         }
+
         // The member has made a read index for its answer, so its list is current now.
         check(&self.members_of(url).await?)
     }
@@ -224,6 +227,7 @@ impl Claim {
                           rescue, or is mixed";
             return Err(refusal(damage, reason));
         };
+
         let log = match disk.log.clone().open_read_only() {
             // The log may be intact, and the only copy of its entries (W16).
             Err(source @ WalStoreError::Log(oarlock_wal::Error::Io { .. })) => {
@@ -231,6 +235,7 @@ impl Claim {
             }
             opened => opened.ok(),
         };
+
         let committed =
             |log: &WalView| EntryId::at(&*log.reader(), log.state().ok()?.hard_state.commit);
         let proposal = |log: &WalView| {

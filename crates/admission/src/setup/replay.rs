@@ -62,6 +62,7 @@ fn outgoing_voters(
     let mut configuration = Configuration::from_conf_state(&conf)
         .map_err(|error| NodeError::BadEntry { index, reason: error.to_string() })?;
     let mut cluster = replayed.state.first.clone().unwrap_or_else(|| Cluster::new(0));
+
     while index < replayed.applied_index {
         let entries = log.reader().entries(index + 1, replayed.applied_index + 1, CHUNK_BYTES);
         // The replay has read these entries, and has skipped the changes that are refused here.
@@ -75,6 +76,7 @@ fn outgoing_voters(
             }
         }
     }
+
     let member = |id: &u64| {
         let known = replayed.state.voters.get(id).cloned();
         known.unwrap_or_else(|| Member { id: *id, ..Member::default() })

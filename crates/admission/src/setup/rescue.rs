@@ -95,6 +95,7 @@ impl Survivor {
         if whole.cluster.member(whole.id).is_none() && !whole.cluster.is_removed(whole.id) {
             return Err(SetupError::NothingToRescue { dir: dir() });
         }
+
         let recovered = inspect(log, &*log.snapshots()).map_err(not_booted)?;
         let verdict = stored_verdict(&log.state().map_err(StartError::from)?);
         let (log, commit) = (log.reader(), recovered.hard_state.commit);
@@ -102,6 +103,7 @@ impl Survivor {
         let mut end = LogEnd::at(recovered.cluster.id(), whole.id, last_entry, &*log, commit);
         (end.rescues, end.nonce) = (true, Some(random_id()));
         end.out = verdict.is_some().then(|| Exclusion::of(verdict));
+
         let (running, births) = (RunningMember::booted(&recovered), recovered.known_births());
         Ok(Self {
             end,
@@ -183,6 +185,7 @@ impl StartingMember<'_> {
         rounds.urls = own.recorded_urls();
         rounds.identity = Some(Identity::new(end.member, end.cluster));
         rounds.log = Some((Bytes::new(), end.responder(Arc::clone(&own.log), own.commit)));
+
         let time = self.intent.founding_delay.max(self.asker.timeout); // a proxy may notice the port late
         let decide = async |evidence: Evidence, recorded: &mut Vec<String>| {
             let mut answers = evidence.peers.iter().filter_map(LogEnd::told_by);
@@ -219,6 +222,7 @@ impl StartingMember<'_> {
         if is_alone && (is_repeated || guard == RescueGuard::AwaitMajority) {
             return Ok(RescueNeed::Alone); // it only restarts
         }
+
         // Survivors that are all told to rescue have to find each other.
         let mut rounds = self.rounds(LONG_TIMEOUT);
         let proposal = own.end.proposal;
@@ -226,6 +230,7 @@ impl StartingMember<'_> {
         rounds.identity = Some(Identity::new(own.end.member, own.end.cluster));
         rounds.log = Some((json(&question), own.end.responder(Arc::clone(&own.log), own.commit)));
         self.intent.learn(&mut rounds.urls, members.into_iter().flat_map(Members::urls));
+
         let time = if is_repeated { rounds.timeout } else { self.intent.founding_delay };
         let gather = async |evidence: Evidence, urls: &mut Vec<String>| {
             let running = evidence.peers.iter().map(|peer| (&peer.url, peer.cluster().is_some()));
@@ -239,6 +244,7 @@ impl StartingMember<'_> {
                 let reason = "a member that waits for its repair or rescue queries this one";
                 survivors.unasked.insert("an unknown URL".into(), reason.into());
             }
+
             let diallers = &evidence.diallers;
             self.intent.learn(urls, survivors.hear(&diallers.fellows).into_iter());
             survivors.compare(own, &diallers.summaries);
@@ -247,6 +253,7 @@ impl StartingMember<'_> {
             if diallers.misdirected.is_some_and(|(cluster, _)| cluster == own.end.cluster) {
                 self.intent.learn(urls, diallers.misdirected_urls.iter()); // it looks for this member's successor
             }
+
             // A process that cannot be asked is tried a little longer, because it may be starting or stopping.
             let grace =
                 if survivors.unasked.is_empty() { Duration::ZERO } else { self.asker.timeout };
@@ -256,6 +263,7 @@ impl StartingMember<'_> {
             Ok::<_, SetupError>(if is_done { Next::Done(()) } else { Next::Listen })
         };
         rounds.run(gather).await?;
+
         let may_be_copy =
             guard == RescueGuard::Ignore && own.is_elsewhere(&self.intent) && !survivors.is_at_home;
         let need = if is_repeated && has_majority(&survivors) {
@@ -298,6 +306,7 @@ impl StartingMember<'_> {
                 own.last.urls().filter(|url| !self.intent.is_own(url)).collect();
             Ok(RescueNeed::Rescue { former_urls: former.into_iter().cloned().collect() })
         };
+
         // The other refusals advise an ordinary start, or to stop members. Either would harm a copy's real cluster.
         if may_be_copy && (was_refused || need.is_err()) {
             let (url, recorded) = (self.intent.url(), own.recorded_urls());
@@ -347,6 +356,7 @@ impl Survivors {
         if self.fellows.values().any(Option::is_none) {
             return false;
         }
+
         let removes =
             |list: &Cluster| list.is_removed(id) && list.epoch() >= own.last.cluster.epoch();
         let is_removed = self.lists.values().any(removes);
@@ -360,12 +370,14 @@ impl Survivors {
                 2 * list.voters().filter(|voter| runs(voter)).count() <= list.voters().count()
             })
         };
+
         // A fellow's newer log may have other voters. Any newer log forbids the rescue, but not a restart.
         let newest = self.newest_before(&own.end).filter(|url| self.fellows.contains_key(url));
         if let Some(newest) = newest {
             return lacks_majority(&newest)
                 || !self.lists.contains_key(&newest) && !own.last.have_majority(runs);
         }
+
         // A change in the tail helps only if a survivor knows that it is committed.
         let is_stuck = |(url, end): (&String, &Option<LogEnd>)| {
             let applied = end.filter(|end| !end.replays).and_then(|end| end.committed);
@@ -385,6 +397,7 @@ impl Survivors {
         if let Some(url) = self.diverged.pop_first() {
             return Err(SetupError::SurvivorDiverged { own: own_url, url });
         }
+
         let mut ends = self.fellows.values().chain(self.quarantined.values()).flatten();
         let lacks_commit = ends
             .any(|end| end.committed.is_some_and(|entry| entry.is_in(&*own.log) == Some(false)));
@@ -418,6 +431,7 @@ impl Survivors {
         if end.is_some_and(|end| own.may_differ_from(&end, is_out)) {
             self.diverged.insert(url.to_owned());
         }
+
         let earlier = self.fellows.remove(url).or(self.quarantined.remove(url)).flatten();
         let members = if is_out { &mut self.quarantined } else { &mut self.fellows };
         members.insert(url.to_owned(), end.or(earlier));
@@ -471,6 +485,7 @@ impl Survivors {
             .collect();
         let mut disputed = ids.clone();
         disputed.retain(|one, _| ids.keys().any(|other| conflict(*one, *other)));
+
         let has_majority = |side: &u64| {
             own.last.have_majority(|voter: &Member| {
                 voter.id == own.end.member && own.end.out.is_none()
@@ -491,6 +506,7 @@ impl Survivors {
             }
             return;
         }
+
         let id = end.map_or(0, |end| end.member);
         // During its replay, a rescued member has the new cluster's id, and still reports the old epoch.
         let has_left = own.last.all().any(|member| member.id == id);

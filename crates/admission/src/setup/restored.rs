@@ -32,6 +32,7 @@ impl StartingMember<'_> {
             end.nonce = nonce; // the list may have this member's address under another name
             rounds.log = Some((Bytes::new(), end.responder(log.reader(), commit)));
         }
+
         let is_alone = ours.members().len() == 1;
         let mut diallers = Vec::new();
         let decide = async |evidence: Evidence, urls: &mut Vec<String>| {
@@ -42,6 +43,7 @@ impl StartingMember<'_> {
                 self.intent
                     .learn(urls, diallers.iter().chain(voters.flat_map(|voter| &voter.peer_urls)));
             }
+
             let counts = |peer: &&Peer| {
                 let is_self = LogEnd::told_by(peer).is_some_and(|end| end.nonce == nonce);
                 peer.is_at(&listed) && !is_self
@@ -59,6 +61,7 @@ impl StartingMember<'_> {
                 .filter(|peer| is_rival(peer, ours, is_rescue));
             let rivals: Vec<_> = rivals.map(|peer| peer.url.clone()).collect();
             let error = SetupError::RestoredBesideOther { urls: rivals.clone() };
+
             let mut ends = evidence.peers.iter().filter_map(LogEnd::told_by);
             let is_undecided = ends
                 .any(|end| end.rescues || end.replays && end.cluster != ours.id())
@@ -98,6 +101,7 @@ fn is_rival(peer: &Peer, ours: &Cluster, is_rescue: bool) -> bool {
         Ok(Answer::Member(running)) => running,
         _ => return false,
     };
+
     // A member that was restored alone has no fellow before it has served.
     let is_other = waits::differ(ours, theirs) || theirs.epoch() > 0 || ours.members().len() == 1;
     let is_ours = |url: &String| ours.member_by_peer_url(url).is_some();

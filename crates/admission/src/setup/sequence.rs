@@ -118,6 +118,7 @@ impl<'a, P: Program> Start<'a, P> {
             Step::Run => return Ok(Some(self.started())),
             Step::Refuse(obstacle) => return Err(self.refuse(obstacle)),
         };
+
         match done {
             Ok(()) => Ok(None),
             Err(cause) if self.damage.is_some() => Err(self.end_repair(cause, is_local_check)),
@@ -152,6 +153,7 @@ impl<'a, P: Program> Start<'a, P> {
         if !intent.goal.is_rescue() || self.program.is_order_explicit() {
             return Ok(());
         }
+
         if intent.rescue_guard == RescueGuard::Ignore && markers.is_rescue_refused(&state)? {
             let survivor = Survivor::read(self.log.as_ref().expect(IN_ORDER), &self.disk)?;
             self.directory.is_refused_copy = survivor.is_elsewhere(intent);
@@ -162,6 +164,7 @@ impl<'a, P: Program> Start<'a, P> {
                 !self.directory.is_refused_copy && !markers.has_restarted(&state)?
             }
         };
+
         if self.directory.follows_rescue && intent.rescue_guard == RescueGuard::Ignore {
             self.survivor = match Survivor::read(self.log.as_ref().expect(IN_ORDER), &self.disk) {
                 Err(SetupError::NothingToRescue { .. }) => None, // a joiner's log records no URL for it yet
@@ -369,6 +372,7 @@ impl<'a, P: Program> Start<'a, P> {
             _ => boot(log, &*snapshots, how),
         };
         let recovered = booted.map_err(|error| self.disk.not_booted(error))?;
+
         self.progress.booted = Some(Booted {
             is_first_start: recovered.incarnation == 1,
             is_sole_founder: recovered.is_sole_founder(),
