@@ -42,10 +42,13 @@ pub fn ask_all<T: Sync>(
 pub(crate) fn in_parallel<M: Sync, A: Send>(members: &[M], ask: impl Fn(&M) -> A + Sync) -> Vec<A> {
     let ask = &ask;
     thread::scope(|scope| {
-        let named = || thread::Builder::new().name("oarlock-ask".into());
-        let asking: Vec<_> =
-            members.iter().map(|member| named().spawn_scoped(scope, move || ask(member))).collect();
-        let answers = asking.into_iter().map(|asking| asking.ok()?.join().ok());
+        let mut threads = Vec::new();
+        for member in members {
+            let builder = thread::Builder::new().name("oarlock-ask".into());
+            threads.push(builder.spawn_scoped(scope, move || ask(member)));
+        }
+
+        let answers = threads.into_iter().map(|thread| thread.ok()?.join().ok());
         answers.zip(members).map(|(answer, member)| answer.unwrap_or_else(|| ask(member))).collect()
     })
 }
@@ -87,18 +90,14 @@ impl Asker<'_> {
         kind: &'static str,
         payload: Bytes,
     ) -> Vec<Reply> {
-        let query = |url: &String| Query {
+        let queries = urls.iter().map(|url| Query {
             urls: vec![url.clone()],
             kind,
             payload: payload.clone(),
             timeout: self.timeout,
-        };
-        let answers = self.network.ask(urls.iter().map(query).collect()).await;
-        let reply = |answer: Result<Bytes, QueryError>| match answer {
-            Err(QueryError::Refused { refusal: Refusal::NoAnswer, .. }) => Ok(None),
-            answer => answer.map(Some),
-        };
-        answers.into_iter().map(reply).collect()
+        });
+        let answers = self.network.ask(queries.collect()).await;
+        answers.into_iter().map(into_reply).collect()
     }
 
     /// Asks at the URLs that come with `true`, so that a silent peer costs one timeout only. The result has `Ok(None)`
@@ -111,8 +110,15 @@ impl Asker<'_> {
         let chosen = urls.clone().filter(|(_, is_chosen)| *is_chosen);
         let chosen: Vec<_> = chosen.map(|(url, _)| url.clone()).collect();
         let mut replies = self.ask_each(&chosen, kind, Bytes::new()).await.into_iter();
-        let reply = |(_, is_chosen)| if is_chosen { replies.next() } else { None };
-        urls.map(reply).map(|reply| reply.unwrap_or(Ok(None))).collect()
+        let aligned = urls.map(|(_, is_chosen)| if is_chosen { replies.next() } else { None });
+        aligned.map(|reply| reply.unwrap_or(Ok(None))).collect()
+    }
+}
+
+fn into_reply(answer: Result<Bytes, QueryError>) -> Reply {
+    match answer {
+        Err(QueryError::Refused { refusal: Refusal::NoAnswer, .. }) => Ok(None),
+        answer => answer.map(Some),
     }
 }
 

@@ -23,10 +23,12 @@ impl Fitness {
     /// The answer of a node with these vitals.
     #[must_use]
     pub fn answer(vitals: &Vitals) -> Bytes {
-        let fitness = match (vitals.is_quarantined, vitals.is_disk_full) {
-            (true, _) => Self::Quarantined,
-            (false, true) => Self::Full,
-            (false, false) => Self::Fit,
+        let fitness = if vitals.is_quarantined {
+            Self::Quarantined
+        } else if vitals.is_disk_full {
+            Self::Full
+        } else {
+            Self::Fit
         };
         Bytes::copy_from_slice(&[fitness as u8])
     }

@@ -24,9 +24,8 @@ pub(crate) fn decide<E>(
 
     let Some((id, planned)) = admission.planned() else { return Ok(Next::Done(())) };
     // A survivor has to be stopped for its rescue, so its silence does not end this wait.
-    if let Some(peer) =
-        evidence.peers.iter().chain(&evidence.departed).find(|peer| peer.has_only_log())
-    {
+    let mut peers = evidence.peers.iter().chain(&evidence.departed);
+    if let Some(peer) = peers.find(|peer| peer.has_only_log()) {
         return wait(Unwelcome::peer_has_data(Some(peer.url.clone())));
     }
 
@@ -54,7 +53,8 @@ pub fn warn_of_other_backup<'a>(
 ) -> bool {
     // Member ids come from the list and the token. The cluster that the restore replaces has run this member.
     let differs = theirs.any(|known| {
-        let has_same_members = known.members().map(|it| it.id).eq(ours.members().map(|it| it.id));
+        let member_ids = known.members().map(|member| member.id);
+        let has_same_members = member_ids.eq(ours.members().map(|member| member.id));
         known.id() != ours.id() && has_same_members && !has_run(known, id)
     });
     if differs {
@@ -71,14 +71,18 @@ pub fn warn_of_other_backup<'a>(
 /// A cluster that has never had a leader cannot be joined. Its founder has begun with another list or token.
 fn name_founder(error: Unwelcome, evidence: &Evidence) -> Unwelcome {
     let Unwelcome::ListedElsewhere { theirs } = error else { return error };
-    let is_theirs = |cluster: &&Cluster| cluster.id() == theirs;
-    let has_served = |cluster: &Cluster| cluster.members().any(|it| has_run(cluster, it.id));
-    match evidence.peers.iter().find(|peer| peer.cluster().filter(is_theirs).is_some()) {
-        Some(peer) if !evidence.clusters().filter(is_theirs).any(has_served) => {
-            Unwelcome::other_founder(peer.url.clone())
-        }
-        _ => error,
+    let mut peers = evidence.peers.iter();
+    let Some(founder) = peers.find(|peer| peer.cluster().map(Cluster::id) == Some(theirs)) else {
+        return error;
+    };
+    if evidence.clusters().any(|cluster| cluster.id() == theirs && has_served(cluster)) {
+        return error;
     }
+    Unwelcome::other_founder(founder.url.clone())
+}
+
+fn has_served(cluster: &Cluster) -> bool {
+    cluster.members().any(|member| has_run(cluster, member.id))
 }
 
 /// Refuses the founder `id` for a dialler that the answers, none of which objects, do not account for.
@@ -90,10 +94,12 @@ pub(crate) fn check_diallers(
     let diallers = &evidence.diallers;
     if let Some((theirs, expected)) = diallers.misdirected {
         let urls = &diallers.misdirected_urls;
-        let lists = |known: &Cluster| urls.iter().any(|it| known.member_by_peer_url(it).is_some());
+        let is_listed = evidence
+            .clusters()
+            .any(|known| urls.iter().any(|url| known.member_by_peer_url(url).is_some()));
         match (theirs == planned.id(), expected == id) {
             // This founder has adopted the dialler's levels since it began to listen (L11).
-            (true, true) if evidence.clusters().any(lists) => {}
+            (true, true) if is_listed => {}
             // The dialler had another token, and a fellow founder has replaced it.
             (false, false) if evidence.answer_at(urls) != Answer::Silent => {}
             (_, true) => return Err(Unwelcome::AlreadyBootstrapped { id }),
@@ -104,20 +110,27 @@ pub(crate) fn check_diallers(
     for (dialler, urls) in &diallers.fellows {
         // A hello has a summary once the cluster has a history id.
         let has_history = diallers.summaries.contains_key(dialler);
-        let is_new_founder = !has_history
-            && planned
-                .member(*dialler)
-                .is_some_and(|it| urls.is_empty() || same_urls(&it.peer_urls, urls));
-        let accounts_for = |known: &Cluster| {
-            known.member(*dialler).is_some() && (!has_history || known.history().is_some())
-        };
-        if !is_new_founder && !evidence.clusters().any(accounts_for) {
-            // A history id waits for every founder. Without one, this founder may only be late.
-            return Err(match has_history || planned.members().len() == 1 {
-                true => Unwelcome::AlreadyBootstrapped { id },
-                false => Unwelcome::dialled(planned.id(), id),
-            });
+        let is_founder = planned
+            .member(*dialler)
+            .is_some_and(|founder| urls.is_empty() || same_urls(&founder.peer_urls, urls));
+        if is_founder && !has_history {
+            continue;
         }
+        if evidence.clusters().any(|known| accounts_for(known, *dialler, has_history)) {
+            continue;
+        }
+
+        // A history id waits for every founder. Without one, this founder may only be late.
+        if has_history || planned.members().len() == 1 {
+            return Err(Unwelcome::AlreadyBootstrapped { id });
+        }
+        return Err(Unwelcome::dialled(planned.id(), id));
     }
     Ok(())
+}
+
+/// Whether the cluster lists the dialler, and has a history id if the dialler has one.
+fn accounts_for(known: &Cluster, dialler: u64, has_history: bool) -> bool {
+    let is_behind = has_history && known.history().is_none();
+    known.member(dialler).is_some() && !is_behind
 }

@@ -84,8 +84,16 @@ pub(crate) enum Next<T, E> {
 impl<'a> Rounds<'a> {
     /// Rounds in which the member does not listen.
     pub(crate) fn new(asker: Asker<'a>, port: &'a dyn PeerPort, timeout: Duration) -> Self {
-        let (urls, answers) = Default::default();
-        Self { asker, port, urls, identity: None, answers, log: None, is_blank: |_| false, timeout }
+        Self {
+            asker,
+            port,
+            urls: Vec::new(),
+            identity: None,
+            answers: Vec::new(),
+            log: None,
+            is_blank: |_| false,
+            timeout,
+        }
     }
 
     /// Lets the member listen as `id`, and announce that it plans `cluster`.
@@ -100,14 +108,18 @@ impl<'a> Rounds<'a> {
         mut self,
         mut decide: impl AsyncFnMut(Evidence, &mut Vec<String>) -> Result<Next<T, E>, E>,
     ) -> Result<T, E> {
-        let (network, is_asked) = (self.asker.network, Arc::new(AtomicBool::new(false)));
+        let network = self.asker.network;
+        let is_asked = Arc::new(AtomicBool::new(false));
         let listener = match self.identity.take() {
             Some(identity) => Some(self.port.listen(identity, self.responder(&is_asked))?),
             None => None,
         };
 
-        let (began, mut survivor_asked, mut last_answers) = (network.now(), None, BTreeMap::new());
-        let (mut waits_since, mut logged) = (began, None);
+        let began = network.now();
+        let mut survivor_asked = None;
+        let mut last_answers = BTreeMap::new();
+        let mut waits_since = began;
+        let mut logged: Option<(String, bool)> = None;
         loop {
             let listened = network.now().saturating_sub(began);
             let diallers = listener.as_ref().map(|port| port.diallers()).unwrap_or_default();
@@ -116,17 +128,10 @@ impl<'a> Rounds<'a> {
                 survivor_asked = Some(listened);
             }
 
-            let mut departed = Vec::new();
-            for peer in &peers {
-                match peer.with_answer() {
-                    Some(_) if (self.is_blank)(peer) => _ = last_answers.remove(&peer.url),
-                    Some(answered) => _ = last_answers.insert(peer.url.clone(), answered),
-                    None => {
-                        departed.extend(last_answers.get(&peer.url).and_then(Peer::with_answer));
-                    }
-                }
+            let departed = self.track_departures(&peers, &mut last_answers);
+            if last_answers.values().any(Peer::has_only_log) {
+                survivor_asked = None;
             }
-            survivor_asked.take_if(|_| last_answers.values().any(Peer::has_only_log));
 
             let is_peer_busy = listened < self.asker.patience()
                 && peers.iter().any(|peer| matches!(peer.answer, Err(QueryError::Broken { .. })));
@@ -141,26 +146,49 @@ impl<'a> Rounds<'a> {
                 Next::Wait(_, error) if left.is_zero() => return Err(error),
                 Next::Wait(..) if network.now() < waits_since + BRIEF_WAIT => {}
                 Next::Wait(reason, _) => {
-                    let (is_long, seconds) = (listened > USUAL_WAIT, left.as_secs_f64().ceil());
-                    let line = format!("{reason}; trying again for {seconds} s");
-                    let wait = Some((reason, is_long));
-                    if logged != wait && is_long {
-                        log::warn!(target: LOG_TARGET, "{line}");
-                    } else if logged != wait {
-                        log::info!(target: LOG_TARGET, "{line}");
+                    let is_long = listened > USUAL_WAIT;
+                    let is_new = logged
+                        .as_ref()
+                        .is_none_or(|(before, was_long)| *before != reason || *was_long != is_long);
+                    if is_new {
+                        log_wait(&reason, is_long, left);
                     }
-                    logged = wait;
+                    logged = Some((reason, is_long));
                 }
             }
             network.sleep(RETRY_PAUSE).await;
         }
     }
 
+    /// Updates the last answers, by URL, with those of this round. Returns those of the peers that are silent now.
+    fn track_departures(
+        &self,
+        peers: &[Peer],
+        last_answers: &mut BTreeMap<String, Peer>,
+    ) -> Vec<Peer> {
+        let mut departed = Vec::new();
+        for peer in peers {
+            let Some(answered) = peer.with_answer() else {
+                departed.extend(last_answers.get(&peer.url).and_then(Peer::with_answer));
+                continue;
+            };
+            if (self.is_blank)(peer) {
+                last_answers.remove(&peer.url);
+            } else {
+                last_answers.insert(peer.url.clone(), answered);
+            }
+        }
+        departed
+    }
+
     fn responder(&self, is_asked: &Arc<AtomicBool>) -> Responder {
-        let (answers, log, is_asked) = (self.answers.clone(), self.log.clone(), is_asked.clone());
+        let answers = self.answers.clone();
+        let log = self.log.clone();
+        let is_asked = Arc::clone(is_asked);
         Arc::new(move |kind, payload| {
             if kind != QUERY_LOG_END {
-                return Some(answers.iter().find(|(known, _)| *known == kind)?.1.clone());
+                let (_, answer) = answers.iter().find(|(known, _)| *known == kind)?;
+                return Some(answer.clone());
             }
             is_asked.fetch_or(!payload.is_empty(), Ordering::Relaxed);
             log.as_ref().and_then(|(_, responder)| responder(kind, payload))
@@ -171,8 +199,8 @@ impl<'a> Rounds<'a> {
         let Self { asker, urls, log, .. } = self;
         let question = log.as_ref().map(|(question, _)| question.clone()).unwrap_or_default();
         let ends = asker.ask_each(urls, QUERY_LOG_END, question).await;
-        let lists = asker.follow_up(urls.iter().zip(ends.iter().map(Result::is_ok)), QUERY_MEMBERS);
-        let lists = lists.await;
+        let is_running = ends.iter().map(Result::is_ok);
+        let lists = asker.follow_up(urls.iter().zip(is_running), QUERY_MEMBERS).await;
         let has_no_node = ends.iter().zip(&lists).map(|both| matches!(both, (Ok(_), Ok(None))));
         let plans = asker.follow_up(urls.iter().zip(has_no_node), QUERY_PLAN).await;
 
@@ -183,6 +211,16 @@ impl<'a> Rounds<'a> {
             peers.push(Peer { url: url.clone(), answer, log_end });
         }
         peers
+    }
+}
+
+fn log_wait(reason: &str, is_long: bool, left: Duration) {
+    let seconds = left.as_secs_f64().ceil();
+    let line = format!("{reason}; trying again for {seconds} s");
+    if is_long {
+        log::warn!(target: LOG_TARGET, "{line}");
+    } else {
+        log::info!(target: LOG_TARGET, "{line}");
     }
 }
 
@@ -203,20 +241,22 @@ impl Evidence {
     pub(crate) fn answer_at(&self, urls: &[String]) -> Answer {
         let peers = self.peers.iter().filter(|peer| peer.is_at(urls));
         let mut answers = peers.flat_map(|peer| &peer.answer);
-        let is_joiner = |answer: &Answer| matches!(answer, Answer::Planned(plan) if plan.id() == 0);
         answers.find(|answer| !is_joiner(answer)).cloned().unwrap_or(Answer::Silent)
     }
+}
+
+fn is_joiner(answer: &Answer) -> bool {
+    matches!(answer, Answer::Planned(plan) if plan.id() == 0)
 }
 
 impl Peer {
     /// A copy, if the peer has told anything about itself.
     fn with_answer(&self) -> Option<Self> {
         let answer = self.answer.as_ref().ok()?.clone();
-        (answer != Answer::Silent || self.log_end.is_some()).then(|| Self {
-            url: self.url.clone(),
-            answer: Ok(answer),
-            log_end: self.log_end.clone(),
-        })
+        if answer == Answer::Silent && self.log_end.is_none() {
+            return None;
+        }
+        Some(Self { url: self.url.clone(), answer: Ok(answer), log_end: self.log_end.clone() })
     }
 
     /// The cluster that the peer runs.

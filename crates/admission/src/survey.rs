@@ -88,7 +88,8 @@ impl Survey {
         admission: &mut Admission,
         bind: impl Fn(Identity) -> Result<TcpTransport, TcpError>,
     ) -> Result<(), SurveyError> {
-        let (network, port) = (&TcpNetwork::new(self.options.clone()), TcpPort(bind));
+        let network = &TcpNetwork::new(self.options.clone());
+        let port = TcpPort(bind);
         let asker = Asker { network, timeout: answer_timeout(Duration::ZERO) };
         let delay = self.founding_delay;
         let rounds = Rounds::new(asker, &port, self.timeout).surveying(admission, delay);

@@ -141,8 +141,9 @@ impl Markers {
 
         // A rescue by release 4d61b38 has left the file as it was.
         let is_rescued = !self.former_urls()?.is_empty();
-        let is_current = |owner: &Owner| owner.cluster != 0 && (owner.rescues > 0 || !is_rescued);
-        Ok(owners.pop().filter(|owner| owners.is_empty() && is_current(owner)))
+        let [owner] = owners[..] else { return Ok(None) };
+        let is_outdated = is_rescued && owner.rescues == 0;
+        Ok((owner.cluster != 0 && !is_outdated).then_some(owner))
     }
 
     /// Records that the directory belongs to the member that has just booted.
@@ -218,7 +219,8 @@ impl Markers {
     /// Replaces a file atomically and durably. A file that has this content is not written, so that a restart needs no
     /// free space.
     fn write(&self, path: &Path, content: &[u8]) -> Result<(), FileError> {
-        if !matches!(self.read(path), Ok(Some(old)) if old == content) {
+        let is_unchanged = matches!(self.read(path), Ok(Some(old)) if old == content);
+        if !is_unchanged {
             let new = path.with_extension("new");
             with_path(path, self.create(&new, content))?;
             with_path(path, self.vfs.rename(&new, path))?;

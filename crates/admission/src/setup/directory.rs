@@ -83,14 +83,11 @@ impl Disk {
     /// The files of a member that has the directory `dir` for all of them.
     #[must_use]
     pub fn new(vfs: Arc<dyn Vfs>, dir: &Path) -> Self {
-        let is_data = |name: &OsStr| {
-            ["wal", "snap", "owner", "rescued", "restarted"].iter().any(|data| name == *data)
-        };
         Self {
             log: WalOptions::new(dir).vfs(Arc::clone(&vfs)),
             vfs,
             dir: dir.to_owned(),
-            root: DataDir { path: dir.to_owned(), is_data },
+            root: DataDir { path: dir.to_owned(), is_data: is_member_data },
             log_root: None,
             owner_dirs: vec![dir.to_owned()],
         }
@@ -191,10 +188,11 @@ impl Disk {
         let snapshots = self.dir.join("snap");
         let mut number = 1_u64;
         let aside = loop {
-            match self.dir.join(format!("snap.{number}.old")) {
-                taken if self.has(&taken) => number += 1,
-                free => break free,
+            let candidate = self.dir.join(format!("snap.{number}.old"));
+            if !self.has(&candidate) {
+                break candidate;
             }
+            number += 1;
         };
 
         with_path(&snapshots, self.vfs.rename(&snapshots, &aside))?;
@@ -215,6 +213,11 @@ impl Disk {
     fn has(&self, path: &Path) -> bool {
         exists(&*self.vfs, path)
     }
+}
+
+/// Whether this entry of a member's only directory is its data.
+fn is_member_data(name: &OsStr) -> bool {
+    ["wal", "snap", "owner", "rescued", "restarted"].iter().any(|data| name == *data)
 }
 
 impl DataDir {

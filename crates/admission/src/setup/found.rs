@@ -18,7 +18,8 @@ use crate::survey::DEFAULT_TIMEOUT;
 impl StartingMember<'_> {
     /// This member's id, and the listed founders at level 0.0.
     pub(super) fn founders(&self) -> Result<(u64, Cluster), SetupError> {
-        let (intent, url) = (&self.intent, self.intent.url());
+        let intent = &self.intent;
+        let url = intent.url();
         let cluster =
             Cluster::from_initial(&intent.token, &intent.members).map_err(SetupError::Founders)?;
         let id = cluster.member_by_peer_url(&url).ok_or(SetupError::NotAFounder { url })?.id;
@@ -33,15 +34,17 @@ impl StartingMember<'_> {
         disk: &Disk,
     ) -> Result<(Boot, Option<u64>), SetupError> {
         let (id, founders) = self.founders()?;
-        let at = |levels| founders.clone().founded_at(levels);
-        let cluster = at(self.intent.founding_levels);
+        let cluster = founders.clone().founded_at(self.intent.founding_levels);
         let mut may_warn = backup.is_some();
         let mut admission = match backup {
             Some(backup) => {
                 Admission::restore(id, &cluster, backup).map_err(|error| disk.not_booted(error))?
             }
-            None => Admission::found(id, &cluster)
-                .or_any_of(self.intent.adoptable_levels.iter().copied().map(at)),
+            None => {
+                let levels = self.intent.adoptable_levels.iter();
+                let adoptable = levels.map(|levels| founders.clone().founded_at(*levels));
+                Admission::found(id, &cluster).or_any_of(adoptable)
+            }
         };
 
         let delay = self.intent.founding_delay;
@@ -57,12 +60,11 @@ impl StartingMember<'_> {
                 });
                 may_warn = !founding::warn_of_other_backup(id, ours, theirs);
             }
-            Ok::<_, SetupError>(
-                match founding::decide(&mut admission, &evidence, delay, SetupError::Unwelcome)? {
-                    Next::Done(()) if self.awaits_replay(&evidence) => Next::Listen,
-                    next => next,
-                },
-            )
+
+            match founding::decide(&mut admission, &evidence, delay, SetupError::Unwelcome) {
+                Ok(Next::Done(())) if self.awaits_replay(&evidence) => Ok(Next::Listen),
+                decision => decision,
+            }
         };
         rounds.run(decide).await?;
 
@@ -71,7 +73,7 @@ impl StartingMember<'_> {
             return Err(SetupError::Level { needed, reads: self.intent.reads });
         }
         let admitted = admission.planned().map(|(_, planned)| planned.id());
-        Ok((Boot::New { id, cluster: at(needed) }, admitted))
+        Ok((Boot::New { id, cluster: founders.founded_at(needed) }, admitted))
     }
 
     /// Asks the listed members until one admits this one, or all are fellow founders and [`founding`] has no objection.
@@ -95,8 +97,8 @@ impl StartingMember<'_> {
 
             // The wait for the last founder has left time for dials, even without a delay.
             founding::check_diallers(id, &cluster, &evidence).map_err(refusal)?;
-            let (admission, delay) =
-                (&mut Admission::found(id, &cluster), self.intent.founding_delay);
+            let admission = &mut Admission::found(id, &cluster);
+            let delay = self.intent.founding_delay;
             Ok(match founding::decide(admission, &evidence, delay, refusal)? {
                 Next::Done(()) if self.awaits_replay(&evidence) => Next::Listen,
                 Next::Done(()) => Next::Done(Boot::New { id, cluster: cluster.clone() }),

@@ -121,10 +121,12 @@ impl JoinHandler {
         match kind {
             QUERY_JOIN => {
                 let request = serde_json::from_slice(payload).ok()?;
-                Some(json(&call.admit(&request).await.unwrap_or_else(JoinAnswer::Later)))
+                let answer = call.admit(&request).await.unwrap_or_else(JoinAnswer::Later);
+                Some(json(&answer))
             }
             QUERY_ACKNOWLEDGED => {
-                Some(json(&call.remembers(serde_json::from_slice(payload).ok()?).await))
+                let id = serde_json::from_slice(payload).ok()?;
+                Some(json(&call.remembers(id).await))
             }
             QUERY_HOLDS => {
                 let entry: EntryId = serde_json::from_slice(payload).ok()?;
@@ -132,19 +134,23 @@ impl JoinHandler {
                 Some(json(&entry.is_in(&*self.log)?))
             }
             QUERY_APPLICATION => self.application.as_ref().map(json),
-            QUERY_LOG_END => {
-                let status = node.status().ok();
-                // Use the applied index: a committed entry may not be on disk yet.
-                let applied = status.as_ref().map_or(0, |status| status.applied);
-                let mut end = LogEnd::of(self.cluster_id, self.id, &*self.log, applied)?;
-                end.birth = Some(self.birth);
-                end.replays = status.as_ref().is_none_or(|status| applied < status.commit);
-                let quarantine = status.and_then(|status| status.quarantined);
-                end.out = quarantine.map(|quarantine| Exclusion::of(quarantine.verdict));
-                Some(json(&end.answer(payload, &*self.log, applied)))
-            }
+            QUERY_LOG_END => self.log_end(node, payload).as_ref().map(json),
             _ => None,
         }
+    }
+
+    /// Tells a survivor where this member's log ends, and how it compares with the entries in `payload`.
+    fn log_end(&self, node: &dyn AdmittingNode, payload: &[u8]) -> Option<LogEnd> {
+        let status = node.status().ok();
+        // Use the applied index: a committed entry may not be on disk yet.
+        let applied = status.as_ref().map_or(0, |status| status.applied);
+
+        let mut end = LogEnd::of(self.cluster_id, self.id, &*self.log, applied)?;
+        end.birth = Some(self.birth);
+        end.replays = status.as_ref().is_none_or(|status| applied < status.commit);
+        let quarantine = status.and_then(|status| status.quarantined);
+        end.out = quarantine.map(|quarantine| Exclusion::of(quarantine.verdict));
+        Some(end.answer(payload, &*self.log, applied))
     }
 }
 
@@ -153,7 +159,8 @@ struct ReplacementPermit<'a>(&'a AtomicBool);
 
 impl<'a> ReplacementPermit<'a> {
     fn take(is_taken: &'a AtomicBool) -> Option<Self> {
-        if is_taken.swap(true, Ordering::Acquire) { None } else { Some(Self(is_taken)) }
+        let was_taken = is_taken.swap(true, Ordering::Acquire);
+        if was_taken { None } else { Some(Self(is_taken)) }
     }
 }
 
@@ -179,10 +186,14 @@ impl Call<'_> {
     /// Whether the member `id` has acknowledged anything; `None` unless this member leads, and a majority confirms
     /// that.
     async fn remembers(&self, id: u64) -> Option<bool> {
-        let lead = || self.node.status().ok().filter(|status| status.role == Role::Leader);
-        lead()?;
+        self.status_as_leader()?;
         self.node.read_index(self.step_timeout()).await.ok()?;
-        Some(lead()?.peers.iter().any(|peer| peer.id == id && peer.matched > 0))
+        let status = self.status_as_leader()?;
+        Some(status.peers.iter().any(|peer| peer.id == id && peer.matched > 0))
+    }
+
+    fn status_as_leader(&self) -> Option<Status> {
+        self.node.status().ok().filter(|status| status.role == Role::Leader)
     }
 
     /// Whether the member at `url` has run; `None` if there is none. A learner acknowledges its snapshot long before it
@@ -226,7 +237,9 @@ impl Call<'_> {
         let urls = [std::slice::from_ref(&request.url), &request.other_urls].concat();
         let JoinRules { is_open, listed, replaces, has_tls, .. } = &self.handler.rules;
         let is_listed = urls.iter().all(|url| listed.iter().any(|listed| same_url(listed, url)));
-        let may_replace = *replaces && request.replace && (is_listed || *is_open && *has_tls);
+        let is_trusted = *is_open && *has_tls;
+        let is_entitled = is_listed || is_trusted;
+        let may_replace = *replaces && request.replace && is_entitled;
 
         match has_run {
             None if !(*is_open || is_listed) => Ok(JoinAnswer::NotInvited), // only invited URLs join (M10)
@@ -243,16 +256,16 @@ impl Call<'_> {
     }
 
     async fn change(&self, request: ChangeRequest) -> Result<Arc<Cluster>, String> {
-        match self.handler.rules.veto.as_ref().and_then(|veto| veto()) {
-            Some(reason) => Err(reason),
-            None => self.node.change(request, self.step_timeout()).await,
+        if let Some(reason) = self.handler.rules.veto.as_ref().and_then(|veto| veto()) {
+            return Err(reason);
         }
+        self.node.change(request, self.step_timeout()).await
     }
 
     /// The library level from which this member can add a future voter to `cluster`.
     fn level_of_additions(&self, cluster: &Cluster) -> Result<u32, String> {
-        let has_own_limit =
-            self.node.max_learners()?.is_some_and(|it| it != cluster.max_learners());
+        let limit = self.node.max_learners()?;
+        let has_own_limit = limit.is_some_and(|limit| limit != cluster.max_learners());
         Ok(if has_own_limit { LEARNER_LIMITS } else { MEMBER_REQUESTS })
     }
 
@@ -286,7 +299,8 @@ impl Call<'_> {
         reads: Levels,
         cluster: &Cluster,
     ) -> Result<JoinAnswer, String> {
-        let (url, connected) = (&urls[0], self.node.connected()?);
+        let url = &urls[0];
+        let connected = self.node.connected()?;
         let runs = |member: &Member| member.id == self.handler.id || connected.contains(&member.id);
         // Only a process without a member answers this query. With TLS, its certificate has to fit the URL.
         let plan = as_cluster(self.asker.ask(url, QUERY_PLAN, Bytes::new()).await);
@@ -295,7 +309,8 @@ impl Call<'_> {
         let Replacement { old, is_voter, rest } =
             Replacement::plan(cluster, url, is_waiting, runs, limit)?;
 
-        let (level, needed) = (cluster.levels().library, self.level_of_additions(cluster)?);
+        let level = cluster.levels().library;
+        let needed = self.level_of_additions(cluster)?;
         if level < needed {
             check_upgrade(&self.node.status()?.levels, needed, reads)?;
             if !is_voter {
@@ -307,17 +322,18 @@ impl Call<'_> {
         }
 
         let removal = Change::Remove(old);
-        let changed = match is_voter {
+        let request = if !is_voter {
+            // In one change, because after the removal alone, a repeated request would add a voter.
+            let both = vec![removal, Change::AddLearner(self.new_member(urls, &rest))];
+            ChangeRequest::joint(both).expecting(cluster)
+        } else if level < MEMBER_REQUESTS {
             // This level has no conditional changes, and the upgrade waits for the lost member.
-            true if level < MEMBER_REQUESTS => self.change(ChangeRequest::new(removal)).await?,
+            ChangeRequest::new(removal)
+        } else {
             // The removal fails if the members have changed since (M5).
-            true => self.change(ChangeRequest::new(removal).expecting(cluster)).await?,
-            false => {
-                // In one change, because after the removal alone, a repeated request would add a voter.
-                let both = vec![removal, Change::AddLearner(self.new_member(urls, &rest))];
-                self.change(ChangeRequest::joint(both).expecting(cluster)).await?
-            }
+            ChangeRequest::new(removal).expecting(cluster)
         };
+        let changed = self.change(request).await?;
         log::warn!(target: LOG_TARGET, "member {old:x} has lost its data, and is replaced by a new member at {url}");
         if is_voter { self.add(urls, &changed).await } else { Ok(JoinAnswer::Listed) }
     }
@@ -354,8 +370,8 @@ impl Replacement {
         }
 
         // A learner does not wait, or two that are lost would wait for each other.
-        if let Some(joiner) =
-            cluster.learners().find(|learner| cluster.awaits_promotion(learner.id))
+        let joiner = cluster.learners().find(|learner| cluster.awaits_promotion(learner.id));
+        if let Some(joiner) = joiner
             && old.is_voter()
         {
             let urls = joiner.peer_urls.join(", ");

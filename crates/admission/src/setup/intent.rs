@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use oarlock_core::bootstrap::Standalone;
-use oarlock_membership::{Levels, Member, same_url};
+use oarlock_membership::{Cluster, Levels, Member, same_url};
 use serde::{Deserialize, Serialize};
 
 use crate::Survey;
@@ -157,6 +157,11 @@ impl Intent {
 
     pub(super) fn is_at(&self, member: &Member) -> bool {
         member.peer_urls.iter().any(|url| self.is_own(url))
+    }
+
+    /// Whether the cluster has a member at one of this member's URLs.
+    pub(super) fn is_listed_in(&self, cluster: &Cluster) -> bool {
+        cluster.members().any(|member| self.is_at(member))
     }
 
     /// Adds other members' URLs to those that are `known`. The limit lets questions end, whatever the answers name.

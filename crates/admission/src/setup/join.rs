@@ -5,7 +5,7 @@ use std::ops::Not;
 
 use bytes::Bytes;
 use oarlock_core::bootstrap::{Boot, has_run};
-use oarlock_membership::{Cluster, JoinError, Levels, match_peers};
+use oarlock_membership::{Cluster, JoinError, Levels, Member, match_peers};
 use oarlock_transport::{QUERY_MEMBERS, QueryError, Refusal};
 use serde::{Deserialize, Serialize};
 
@@ -94,7 +94,9 @@ impl StartingMember<'_> {
 
         let only_joins = applicant == Applicant::Joiner
             && matches!(self.intent.goal, Goal::Join | Goal::JoinAsListed);
-        let (mut silent, mut reasons, mut failures) = (Vec::new(), Vec::new(), Vec::new());
+        let mut silent = Vec::new();
+        let mut reasons = Vec::new();
+        let mut failures = Vec::new();
         for peer in evidence.peers.iter().filter(|peer| peer.cluster().is_some()) {
             let error = match request(&peer.url, &evidence).await {
                 Ok(granted) => return Ok(Next::Done(granted)),
@@ -103,18 +105,21 @@ impl StartingMember<'_> {
             };
             let Some(reason) = waits::of_failure(&error) else { return Err(error) };
             reasons.push(format!("{} {reason}", peer.url));
-            silent.extend(matches!(error, SetupError::Unreachable(_)).then(|| peer.url.clone()));
+            if matches!(error, SetupError::Unreachable(_)) {
+                silent.push(peer.url.clone());
+            }
             failures.push(error);
         }
-        if !failures.is_empty() && failures.iter().all(|it| matches!(it, SetupError::InUse { .. }))
-        {
+        let are_all_in_use = failures.iter().all(|error| matches!(error, SetupError::InUse { .. }));
+        if are_all_in_use && !failures.is_empty() {
             return Err(failures.remove(0));
         }
 
         let advice = waits::advice(&evidence, &self.intent, applicant);
         for peer in evidence.peers.into_iter().filter(|peer| peer.cluster().is_none()) {
-            let reason = waits::without_cluster(&peer, applicant);
-            reasons.extend(reason.map(|reason| format!("{} {reason}", peer.url)));
+            if let Some(reason) = waits::without_cluster(&peer, applicant) {
+                reasons.push(format!("{} {reason}", peer.url));
+            }
             if let Err(error) = peer.answer {
                 silent.push(peer.url);
                 failures.push(SetupError::Unreachable(error));
@@ -127,7 +132,7 @@ impl StartingMember<'_> {
         let text = format!("waiting to join or bootstrap a cluster: {}", reasons.join("; "));
         // A plain join reports one peer's error. An answer says more than a member that is down.
         let failure =
-            failures.into_iter().min_by_key(|it| matches!(it, SetupError::Unreachable(_)));
+            failures.into_iter().min_by_key(|error| matches!(error, SetupError::Unreachable(_)));
         let error = failure.filter(|_| only_joins);
         Ok(Next::Wait(text, error.unwrap_or(SetupError::NoCluster { silent, reasons })))
     }
@@ -146,15 +151,13 @@ impl StartingMember<'_> {
 
         let peer = evidence.peers.iter().find(|peer| peer.url == url);
         let cluster = peer.and_then(|peer| peer.cluster()).ok_or_else(|| no_node(url))?;
-        let find = |cluster: &Cluster| {
-            let members: Vec<_> = cluster.members().cloned().collect();
-            match_peers(&self.intent.members, &members, &self.intent.name)
-        };
         // That report may be outdated, so no other one may show that the member has run.
-        let knows_more = |report: &&Cluster| find(cluster).is_ok_and(|own| has_run(report, own.id));
-        let cluster = evidence.clusters().find(knows_more).unwrap_or(cluster).clone();
+        let own = self.find_as_listed(cluster).ok();
+        let knows_more =
+            own.and_then(|own| evidence.clusters().find(|report| has_run(report, own.id)));
+        let cluster = knows_more.unwrap_or(cluster).clone();
 
-        match find(&cluster) {
+        match self.find_as_listed(&cluster) {
             Ok(own) => Ok(Boot::Join { id: own.id, cluster }),
             // A founder has its name from the beginning, whether it has run or not (M15).
             Err(error @ JoinError::AlreadyStarted { id, .. }) => {
@@ -165,19 +168,25 @@ impl StartingMember<'_> {
         }
     }
 
+    /// This member's record, if the cluster has exactly the listed members.
+    fn find_as_listed(&self, cluster: &Cluster) -> Result<Member, JoinError> {
+        let members: Vec<_> = cluster.members().cloned().collect();
+        match_peers(&self.intent.members, &members, &self.intent.name)
+    }
+
     /// Whether the cluster expects a member at this URL that is not among the `earlier` members, and of which a leader
     /// confirms that it has never run.
     pub(super) async fn is_expected(&self, earlier: Option<&Cluster>) -> bool {
-        let ask = async |url: &str, evidence: &Evidence| match self
-            .join_at(url, evidence, false)
-            .await
-        {
-            Ok(Boot::Join { id, cluster }) => {
-                Ok(self.confirm_unused(id, &cluster).await?.is_some()
-                    && earlier.is_none_or(|earlier| earlier.member(id).is_none()))
-            }
-            Ok(_) | Err(SetupError::OtherMembers(JoinError::AlreadyStarted { .. })) => Ok(false),
-            Err(error) => Err(error),
+        let ask = async |url: &str, evidence: &Evidence| {
+            let (id, cluster) = match self.join_at(url, evidence, false).await {
+                Ok(Boot::Join { id, cluster }) => (id, cluster),
+                Ok(_) | Err(SetupError::OtherMembers(JoinError::AlreadyStarted { .. })) => {
+                    return Ok(false);
+                }
+                Err(error) => return Err(error),
+            };
+            let is_unused = self.confirm_unused(id, &cluster).await?.is_some();
+            Ok(is_unused && earlier.is_none_or(|earlier| earlier.member(id).is_none()))
         };
         let rounds = self.rounds(DEFAULT_TIMEOUT);
         self.until_granted(rounds, Applicant::Joiner, ask).await.unwrap_or(false)
@@ -199,22 +208,24 @@ impl StartingMember<'_> {
         if let Some(id) = cluster.member_by_peer_url(&self.intent.url()).map(|own| own.id)
             && let Some(cluster) = self.confirm_unused(id, &cluster).await?
         {
-            let (needed, reads) = (cluster.levels(), self.intent.reads);
-            return if reads.covers(needed) {
-                Ok(Boot::Join { id, cluster })
-            } else {
-                Err(SetupError::Level { needed, reads })
-            };
+            let needed = cluster.levels();
+            let reads = self.intent.reads;
+            if !reads.covers(needed) {
+                return Err(SetupError::Level { needed, reads });
+            }
+            return Ok(Boot::Join { id, cluster });
         }
 
-        if replace && !self.is_replacement.replace(true) {
+        if replace && !self.is_replacement.get() {
+            self.is_replacement.set(true);
             log::warn!(
                 target: LOG_TARGET,
                 "this member repairs itself: it asks the cluster to replace the former member at {} with a new one",
                 self.intent.url()
             );
         }
-        self.follow(self.answer_of(member, replace).await?, member).await
+        let answer = self.answer_of(member, replace).await?;
+        self.follow(answer, member).await
     }
 
     /// The members of the leader of `cluster`, if that confirms by a read index that the member `id` has published
@@ -231,16 +242,12 @@ impl StartingMember<'_> {
             return Ok(None);
         }
 
-        let others = cluster
-            .members()
-            .filter(|member| member.id != id)
-            .flat_map(|member| member.peer_urls.clone());
-        let others: Vec<_> = others.filter(|url| !self.intent.is_own(url)).collect();
-        let replies = self
-            .asker
-            .with_majority_timeout()
-            .ask_each(&others, QUERY_ACKNOWLEDGED, json(&id))
-            .await;
+        let members = cluster.members().filter(|member| member.id != id);
+        let urls = members.flat_map(|member| member.peer_urls.clone());
+        let others: Vec<_> = urls.filter(|url| !self.intent.is_own(url)).collect();
+
+        let asker = self.asker.with_majority_timeout();
+        let replies = asker.ask_each(&others, QUERY_ACKNOWLEDGED, json(&id)).await;
         let answer = others
             .iter()
             .zip(replies)

@@ -65,8 +65,11 @@ impl StartingMember<'_> {
             match as_json::<Application>(name) {
                 // A new version may have a new name.
                 Ok(Some(theirs)) if theirs.level == ours.level && theirs.name != ours.name => {
-                    let (url, ours, theirs) = (url.clone(), ours.name.clone(), theirs.name);
-                    return Err(SetupError::OtherApplication { url, ours, theirs });
+                    return Err(SetupError::OtherApplication {
+                        url: url.clone(),
+                        ours: ours.name.clone(),
+                        theirs: theirs.name,
+                    });
                 }
                 Ok(_) => {}
                 Err(silence) => *answer = Err(silence),

@@ -274,7 +274,8 @@ fn repair(intent: &Intent, directory: &Directory, progress: &Progress) -> Step {
     let Some(confirmed) = progress.confirmed else { return Step::Ask(Question::ConfirmOwner) };
     // The marker lets a member go on after its own request has removed it. A member that others have removed gets no
     // such right, and needs the marker only for the move.
-    if progress.marked.is_none() && (progress.is_replaced || !confirmed.has_successor) {
+    let needs_marker = progress.is_replaced || !confirmed.has_successor;
+    if needs_marker && progress.marked.is_none() {
         return Step::Mark(Marker::RepairBegins(confirmed.by));
     }
     if progress.is_replaced { Step::SetAside } else { Step::Ask(Question::Replace) }

@@ -40,15 +40,10 @@ pub(super) struct EntryId {
 
 impl EntryId {
     pub(super) fn at(log: &dyn LogReader, index: u64) -> Option<Self> {
-        let entry = log
-            .entries(index, index.checked_add(1)?, u64::MAX)
-            .ok()
-            .and_then(|mut entries| entries.pop());
-        Some(Self {
-            index,
-            term: log.term(index).ok()?,
-            crc: entry.map(|entry| crc32fast::hash(&entry.data)),
-        })
+        let entries = log.entries(index, index.checked_add(1)?, u64::MAX);
+        let entry = entries.ok().and_then(|mut entries| entries.pop());
+        let crc = entry.map(|entry| crc32fast::hash(&entry.data));
+        Some(Self { index, term: log.term(index).ok()?, crc })
     }
 
     /// The first entry with data after `commit`. It may have been acknowledged, since a stored commit index lags.
@@ -76,12 +71,11 @@ impl EntryId {
             return Some(false);
         }
         let own = Self::at(log, self.index.max(log.first_index().saturating_sub(1)))?;
+        if own.index > self.index {
+            return Some(own.term >= self.term);
+        }
         let has_same_data = own.crc.zip(self.crc).is_none_or(|(own, theirs)| own == theirs);
-        Some(if own.index > self.index {
-            own.term >= self.term
-        } else {
-            own.term == self.term && has_same_data
-        })
+        Some(own.term == self.term && has_same_data)
     }
 }
 
@@ -120,11 +114,18 @@ enum ClaimMatch {
     No,
 }
 
+impl ClaimMatch {
+    const fn yes_if(fits: bool) -> Self {
+        if fits { Self::Yes } else { Self::No }
+    }
+}
+
 impl StartingMember<'_> {
     /// Waits until a member with a majority confirms the claim. The cluster does not change.
     pub(super) async fn confirm_owner(&self, claim: &Claim) -> Result<Confirmed, SetupError> {
         if claim.fault == DataFault::Damaged {
-            let (damage, id) = (&claim.damage, claim.owner.member);
+            let damage = &claim.damage;
+            let id = claim.owner.member;
             log::warn!(target: LOG_TARGET, "{damage}; member {id:x} repairs itself, once a majority runs without it");
         }
         self.present(claim, claim.fault == DataFault::Removed, async |_| Ok(())).await
@@ -153,8 +154,9 @@ impl StartingMember<'_> {
             // Most removals are intended, and their members have to end soon.
             rounds.timeout = rounds.timeout.min(self.asker.patience());
         }
-        let damaged = || LogEnd::of_damaged(claim.owner.cluster, claim.owner.member);
-        rounds.log = Some((json(&()), claim.log_end.clone().unwrap_or_else(damaged)));
+        let Owner { cluster, member, .. } = claim.owner;
+        let log_end = claim.log_end.clone().unwrap_or_else(|| LogEnd::of_damaged(cluster, member));
+        rounds.log = Some((json(&()), log_end));
 
         let cause = Cell::new("");
         let ask = async |url: &str, _: &Evidence| {
@@ -178,7 +180,33 @@ impl StartingMember<'_> {
         url: &str,
         theirs: &Cluster,
     ) -> Result<Confirmed, SetupError> {
-        let check = |theirs: &Cluster| match claim.fit(theirs, &self.intent.url()) {
+        let confirmation = self.match_claim(claim, url, theirs)?;
+        let Some(committed) = claim.committed else { return Ok(confirmation) };
+        if !self.holds(url, committed).await? {
+            return Err(refusal(&claim.damage, HAS_ONLY_COPY));
+        }
+
+        // Other data at the same index and term shows that a majority on older copies has led that term again.
+        if let Some(proposal) = claim.proposal {
+            let holds_position = self.holds(url, EntryId { crc: None, ..proposal }).await?;
+            if holds_position && !self.holds(url, proposal).await? {
+                return Err(refusal(&claim.damage, HAS_ONLY_COPY));
+            }
+        }
+
+        // The member has made a read index for its answer, so its list is current now.
+        let current = self.members_of(url).await?;
+        self.match_claim(claim, url, &current)
+    }
+
+    /// Compares the claim with the cluster `theirs`, which the member at `url` has reported.
+    fn match_claim(
+        &self,
+        claim: &Claim,
+        url: &str,
+        theirs: &Cluster,
+    ) -> Result<Confirmed, SetupError> {
+        match claim.fit(theirs, &self.intent.url()) {
             ClaimMatch::Yes => Ok(Confirmed {
                 by: Confirmation {
                     cluster: theirs.id(),
@@ -191,31 +219,16 @@ impl StartingMember<'_> {
                 Err(not_admitted(url, &"it does not know this data directory yet"))
             }
             ClaimMatch::No => Err(SetupError::InUse { url: self.intent.url() }),
-        };
-        let confirmation = check(theirs)?;
-        let Some(committed) = claim.committed else { return Ok(confirmation) };
-        let holds = async |entry: EntryId| {
-            let answer =
-                self.asker.with_majority_timeout().ask(url, QUERY_HOLDS, json(&entry)).await;
-            let answer: Option<bool> = as_json(answer).ok().flatten();
-            answer.ok_or_else(|| {
-                not_admitted(url, &"no majority confirms that it has this member's entries")
-            })
-        };
-        if !holds(committed).await? {
-            return Err(refusal(&claim.damage, HAS_ONLY_COPY));
         }
+    }
 
-        // Other data at the same index and term shows that a majority on older copies has led that term again.
-        if let Some(proposal) = claim.proposal
-            && holds(EntryId { crc: None, ..proposal }).await?
-            && !holds(proposal).await?
-        {
-            return Err(refusal(&claim.damage, HAS_ONLY_COPY));
-        }
-
-        // The member has made a read index for its answer, so its list is current now.
-        check(&self.members_of(url).await?)
+    /// Asks the member at `url` whether its cluster has the entry.
+    async fn holds(&self, url: &str, entry: EntryId) -> Result<bool, SetupError> {
+        let reply = self.asker.with_majority_timeout().ask(url, QUERY_HOLDS, json(&entry)).await;
+        let answer = as_json::<bool>(reply).ok().flatten();
+        answer.ok_or_else(|| {
+            not_admitted(url, &"no majority confirms that it has this member's entries")
+        })
     }
 }
 
@@ -236,30 +249,15 @@ impl Claim {
             opened => opened.ok(),
         };
 
-        let committed =
-            |log: &WalView| EntryId::at(&*log.reader(), log.state().ok()?.hard_state.commit);
-        let proposal = |log: &WalView| {
-            EntryId::proposal_after(&*log.reader(), log.state().ok()?.hard_state.commit)
-        };
-        let intact = |log: &WalView| {
-            let recovered = inspect(log, &*log.snapshots()).ok()?;
-            Some((recovered.history().history?, recovered.identity().urls))
-        };
-        let log_end = |log: &WalView| {
-            let commit = inspect(log, &*log.snapshots()).ok()?.hard_state.commit;
-            let mut end = LogEnd::of(owner.cluster, owner.member, &*log.reader(), commit)?;
-            end.out = Some(Exclusion::Behind);
-            Some(end.responder(log.reader(), commit))
-        };
         Ok(Self {
             fault,
             damage: damage.to_owned(),
             owner,
             confirmed: markers.confirmation()?,
-            committed: log.as_ref().and_then(committed),
-            proposal: log.as_ref().and_then(proposal),
-            intact: log.as_ref().and_then(intact),
-            log_end: log.as_ref().and_then(log_end),
+            committed: log.as_ref().and_then(last_committed),
+            proposal: log.as_ref().and_then(first_proposal),
+            intact: log.as_ref().and_then(history_and_urls),
+            log_end: log.as_ref().and_then(|log| log_end_responder(log, owner)),
         })
     }
 
@@ -267,24 +265,23 @@ impl Claim {
     /// or is that of its predecessor.
     fn fit(&self, theirs: &Cluster, url: &str) -> ClaimMatch {
         let owner = self.owner;
-        let yes_if = |fits| if fits { ClaimMatch::Yes } else { ClaimMatch::No };
         let listed = theirs.member_by_peer_url(url).filter(|listed| listed.id == owner.member);
         match (self.confirmed, listed, theirs.birth(owner.member)) {
             _ if theirs.id() != owner.cluster => ClaimMatch::No,
             // The peer replays its log, or is one of those that the rescue has left out.
             _ if theirs.epoch() < owner.rescues => ClaimMatch::NotYet,
             (None, ..) if theirs.is_removed(owner.member) => {
-                yes_if(self.has_successor(theirs, url))
+                ClaimMatch::yes_if(self.has_successor(theirs, url))
             }
             // The peer has yet to apply the removal, which a repair must not undo.
             (None, ..) if self.fault == DataFault::Removed => ClaimMatch::NotYet,
-            (_, Some(_), Some(birth)) => yes_if(birth == owner.birth),
+            (_, Some(_), Some(birth)) => ClaimMatch::yes_if(birth == owner.birth),
             (Some(then), ..) if theirs.epoch() > then.epoch => ClaimMatch::No,
             // A peer that has never heard of the owner may run on a copy from before its addition.
             (Some(_), None, _) if !theirs.is_removed(owner.member) => ClaimMatch::NotYet,
             (Some(then), ..) if theirs.epoch() == then.epoch => {
                 match (then.history, theirs.history()) {
-                    (Some(was), Some(is)) => yes_if(was == is.id),
+                    (Some(was), Some(is)) => ClaimMatch::yes_if(was == is.id),
                     (None, _) if listed.is_none_or(|listed| listed.is_learner) => ClaimMatch::Yes,
                     // The peer replays its log, or has bootstrapped again, which gives the same member ids.
                     _ => ClaimMatch::NotYet,
@@ -301,13 +298,13 @@ impl Claim {
     /// removes members, but it begins another history.
     fn has_successor(&self, theirs: &Cluster, url: &str) -> bool {
         let Some((history, urls)) = &self.intact else { return false };
+        let Some(listed) = theirs.member_by_peer_url(url) else { return false };
+        // A member that an operator has added, and that has not run yet, may be meant for another machine.
+        let is_taken = has_run(theirs, listed.id) || theirs.awaits_promotion(listed.id);
         self.committed.is_some()
             && theirs.history() == Some(*history)
             && urls.iter().any(|own| same_url(own, url))
-            // A member that an operator has added, and that has not run yet, may be meant for another machine.
-            && theirs
-                .member_by_peer_url(url)
-                .is_some_and(|listed| has_run(theirs, listed.id) || theirs.awaits_promotion(listed.id))
+            && is_taken
     }
 
     /// The cause, if a peer's report does not [`fit`](Self::fit).
@@ -319,6 +316,30 @@ impl Claim {
             (true, false) => "the cluster knows another data directory at its URL",
         }
     }
+}
+
+fn last_committed(log: &WalView) -> Option<EntryId> {
+    let commit = log.state().ok()?.hard_state.commit;
+    EntryId::at(&*log.reader(), commit)
+}
+
+fn first_proposal(log: &WalView) -> Option<EntryId> {
+    let commit = log.state().ok()?.hard_state.commit;
+    EntryId::proposal_after(&*log.reader(), commit)
+}
+
+/// The history id and the member's peer URLs, if the data is intact.
+fn history_and_urls(log: &WalView) -> Option<(History, Vec<String>)> {
+    let recovered = inspect(log, &*log.snapshots()).ok()?;
+    Some((recovered.history().history?, recovered.identity().urls))
+}
+
+/// Tells survivors where the log ends, if the data is intact.
+fn log_end_responder(log: &WalView, owner: Owner) -> Option<Responder> {
+    let commit = inspect(log, &*log.snapshots()).ok()?.hard_state.commit;
+    let mut end = LogEnd::of(owner.cluster, owner.member, &*log.reader(), commit)?;
+    end.out = Some(Exclusion::Behind);
+    Some(end.responder(log.reader(), commit))
 }
 
 fn refusal(damage: &str, reason: &str) -> SetupError {

@@ -42,12 +42,19 @@ impl Members {
 
     /// Whether the voters that run are a majority, in both halves of a joint configuration.
     pub(super) fn have_majority(&self, runs: impl Fn(&Member) -> bool) -> bool {
-        let of = |voters: Vec<&Member>| {
-            2 * voters.iter().filter(|voter| runs(voter)).count() > voters.len()
-        };
-        of(self.cluster.voters().collect())
-            && (self.outgoing.is_empty() || of(self.outgoing.iter().collect()))
+        let has_outgoing_majority =
+            self.outgoing.is_empty() || is_majority(self.outgoing.iter(), &runs);
+        is_majority(self.cluster.voters(), &runs) && has_outgoing_majority
     }
+}
+
+/// Whether more than half of the `voters` run.
+pub(super) fn is_majority<'a>(
+    voters: impl Iterator<Item = &'a Member>,
+    runs: impl Fn(&Member) -> bool,
+) -> bool {
+    let (running, absent): (Vec<_>, Vec<_>) = voters.partition(|voter| runs(voter));
+    running.len() > absent.len()
 }
 
 /// A [`Cluster`] forgets a voter as soon as a joint change removes it, so this follows raft's configuration too.
@@ -77,11 +84,11 @@ fn outgoing_voters(
         }
     }
 
-    let member = |id: &u64| {
-        let known = replayed.state.voters.get(id).cloned();
-        known.unwrap_or_else(|| Member { id: *id, ..Member::default() })
-    };
-    Ok(configuration.voters_outgoing().iter().map(member).collect())
+    let outgoing = configuration.voters_outgoing().iter().map(|&id| {
+        let known = replayed.state.voters.get(&id).cloned();
+        known.unwrap_or_else(|| Member { id, ..Member::default() })
+    });
+    Ok(outgoing.collect())
 }
 
 /// Lets a replay find the members without the application's state.

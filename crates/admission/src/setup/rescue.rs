@@ -23,7 +23,7 @@ use oarlock_wire::LogSummary;
 
 use super::log_end::{AskerLog, Exclusion, LogEnd};
 use super::peers::{LONG_TIMEOUT, StartingMember, json};
-use super::replay::Members;
+use super::replay::{Members, is_majority};
 use super::{Disk, Intent, LOG_TARGET, RescueGuard, SetupError};
 use crate::Fitness;
 use crate::rounds::{Evidence, Next, Peer};
@@ -81,36 +81,30 @@ pub(super) enum RescueNeed {
 impl Survivor {
     /// Reads the log of a member that is to be rescued. It fails if the member was still joining.
     pub(super) fn read(log: &WalStore, disk: &Disk) -> Result<Self, SetupError> {
-        let dir = || disk.dir.clone();
-        let not_booted = |error| disk.not_booted(error);
-        let replay = |tail| {
-            Members::of(log, tail).map_err(|error| match error {
-                ReplayError::Boot(error) => not_booted(error),
-                ReplayError::Start(error) => error.into(),
-                error => SetupError::Replay { dir: dir(), source: error.into() },
-            })
-        };
-        let (committed, _) = replay(UncommittedTail::Discard)?;
-        let (last, whole) = replay(UncommittedTail::Keep)?;
+        let (committed, _) = Members::of(log, UncommittedTail::Discard)
+            .map_err(|error| not_replayed(disk, error))?;
+        let (last, whole) =
+            Members::of(log, UncommittedTail::Keep).map_err(|error| not_replayed(disk, error))?;
         if whole.cluster.member(whole.id).is_none() && !whole.cluster.is_removed(whole.id) {
-            return Err(SetupError::NothingToRescue { dir: dir() });
+            return Err(SetupError::NothingToRescue { dir: disk.dir.clone() });
         }
 
-        let recovered = inspect(log, &*log.snapshots()).map_err(not_booted)?;
+        let recovered = inspect(log, &*log.snapshots()).map_err(|error| disk.not_booted(error))?;
         let verdict = stored_verdict(&log.state().map_err(StartError::from)?);
-        let (log, commit) = (log.reader(), recovered.hard_state.commit);
+        let log = log.reader();
+        let commit = recovered.hard_state.commit;
         let last_entry = (whole.last_term, whole.last_index);
         let mut end = LogEnd::at(recovered.cluster.id(), whole.id, last_entry, &*log, commit);
-        (end.rescues, end.nonce) = (true, Some(random_id()));
+        end.rescues = true;
+        end.nonce = Some(random_id());
         end.out = verdict.is_some().then(|| Exclusion::of(verdict));
 
-        let (running, births) = (RunningMember::booted(&recovered), recovered.known_births());
         Ok(Self {
             end,
             committed,
             last,
-            running,
-            births,
+            running: RunningMember::booted(&recovered),
+            births: recovered.known_births(),
             summary: recovered.log_summary(),
             log,
             commit,
@@ -130,7 +124,8 @@ impl Survivor {
         let checked = self.running.check(&[(end.member, theirs.clone())].into());
         // After its replay, a rescued member reports a later epoch. An earlier release tells neither of these.
         let has_replayed = end.birth.is_some() && !end.replays;
-        (self.last.cluster.history().is_some() || has_replayed)
+        let is_conclusive = self.last.cluster.history().is_some() || has_replayed;
+        is_conclusive
             && theirs.epoch() <= self.last.cluster.epoch()
             && !matches!(checked, Err(Unwelcome::Verdict { .. }))
     }
@@ -177,11 +172,20 @@ impl Survivor {
     }
 }
 
+fn not_replayed(disk: &Disk, error: ReplayError) -> SetupError {
+    match error {
+        ReplayError::Boot(error) => disk.not_booted(error),
+        ReplayError::Start(error) => error.into(),
+        error => SetupError::Replay { dir: disk.dir.clone(), source: error.into() },
+    }
+}
+
 impl StartingMember<'_> {
     /// Refuses a member that does not reach itself at a URL that its log records. It asks no other member.
     pub(super) async fn check_original(&self, own: &Survivor) -> Result<(), SetupError> {
-        let (mut rounds, mut end) = (self.rounds(LONG_TIMEOUT), own.end);
+        let mut end = own.end;
         end.rescues = false;
+        let mut rounds = self.rounds(LONG_TIMEOUT);
         rounds.urls = own.recorded_urls();
         rounds.identity = Some(Identity::new(end.member, end.cluster));
         rounds.log = Some((Bytes::new(), end.responder(Arc::clone(&own.log), own.commit)));
@@ -211,62 +215,18 @@ impl StartingMember<'_> {
         earlier: Option<&Path>,
         was_refused: bool,
     ) -> Result<RescueNeed, SetupError> {
-        let (members, voter) =
-            ([&own.committed, &own.last], if own.end.out.is_some() { 0 } else { own.end.member });
-        let has_majority = |survivors: &Survivors| {
-            survivors.are_majority(voter, members) && !survivors.disprove_majority(voter, own)
-        };
-        let mut survivors = Survivors::default();
-        let (is_alone, is_repeated) = (has_majority(&survivors), earlier.is_some());
+        let is_alone = Survivors::default().have_majority(own);
+        let is_repeated = earlier.is_some();
         let guard = self.intent.rescue_guard;
-        if is_alone && (is_repeated || guard == RescueGuard::AwaitMajority) {
-            return Ok(RescueNeed::Alone); // it only restarts
+        let only_restarts_alone = is_repeated || guard == RescueGuard::AwaitMajority;
+        if is_alone && only_restarts_alone {
+            return Ok(RescueNeed::Alone);
         }
 
-        // Survivors that are all told to rescue have to find each other.
-        let mut rounds = self.rounds(LONG_TIMEOUT);
-        let proposal = own.end.proposal;
-        let question = own.end.committed.map(|committed| AskerLog { committed, proposal });
-        rounds.identity = Some(Identity::new(own.end.member, own.end.cluster));
-        rounds.log = Some((json(&question), own.end.responder(Arc::clone(&own.log), own.commit)));
-        self.intent.learn(&mut rounds.urls, members.into_iter().flat_map(Members::urls));
-
-        let time = if is_repeated { rounds.timeout } else { self.intent.founding_delay };
-        let gather = async |evidence: Evidence, urls: &mut Vec<String>| {
-            let running = evidence.peers.iter().map(|peer| (&peer.url, peer.cluster().is_some()));
-            let fitnesses = self.asker.follow_up(running, Fitness::QUERY).await;
-            survivors.unasked.clear();
-            for (peer, fitness) in evidence.peers.iter().zip(fitnesses) {
-                survivors.classify(own, peer, fitness.transpose().and_then(|it| Fitness::of(&it)));
-            }
-            let is_recent = |at: Duration| evidence.listened < at + self.asker.timeout / 2;
-            if evidence.survivor_asked.is_some_and(is_recent) {
-                let reason = "a member that waits for its repair or rescue queries this one";
-                survivors.unasked.insert("an unknown URL".into(), reason.into());
-            }
-
-            let diallers = &evidence.diallers;
-            self.intent.learn(urls, survivors.hear(&diallers.fellows).into_iter());
-            survivors.compare(own, &diallers.summaries);
-            let listed = survivors.lists.values().flat_map(Cluster::members);
-            self.intent.learn(urls, listed.flat_map(|member| &member.peer_urls));
-            if diallers.misdirected.is_some_and(|(cluster, _)| cluster == own.end.cluster) {
-                self.intent.learn(urls, diallers.misdirected_urls.iter()); // it looks for this member's successor
-            }
-
-            // A process that cannot be asked is tried a little longer, because it may be starting or stopping.
-            let grace =
-                if survivors.unasked.is_empty() { Duration::ZERO } else { self.asker.timeout };
-            let is_complete = urls.len() == evidence.peers.len()
-                && evidence.listened >= time.saturating_add(grace);
-            let is_done = is_complete || is_repeated && has_majority(&survivors);
-            Ok::<_, SetupError>(if is_done { Next::Done(()) } else { Next::Listen })
-        };
-        rounds.run(gather).await?;
-
+        let survivors = self.gather_survivors(own, is_repeated).await?;
         let may_be_copy =
             guard == RescueGuard::Ignore && own.is_elsewhere(&self.intent) && !survivors.is_at_home;
-        let need = if is_repeated && has_majority(&survivors) {
+        let need = if is_repeated && survivors.have_majority(own) {
             log::warn!(
                 target: LOG_TARGET,
                 "a majority runs, so this member restarts: take the rescue out of the program"
@@ -274,45 +234,148 @@ impl StartingMember<'_> {
             Ok(RescueNeed::Restart)
         } else if is_alone {
             survivors.check_sole_voter(own, self.intent.url())
-        } else if let Some(url) = survivors.rescued {
-            Err(SetupError::RescuedElsewhere { url })
-        } else if let Some(marker) = earlier {
-            Err(SetupError::RescueRepeated { marker: marker.to_owned() })
-        } else if has_majority(&survivors) && own.end.out.is_some() && survivors.split.is_empty() {
-            Ok(RescueNeed::Restart) // which reports the verdict, and its remedy
-        } else if has_majority(&survivors) && survivors.fellows_agree() {
-            Err(SetupError::MajorityAnswers { urls: survivors.fellows.into_keys().collect() })
-        } else if !survivors.other_history.is_empty() {
-            Err(SetupError::OtherHistoryAnswers {
-                urls: survivors.other_history.into_iter().collect(),
-            })
-        } else if let Some(url) = survivors.diverged.pop_first() {
-            Err(SetupError::SurvivorDiverged { own: self.intent.url(), url })
-        } else if !survivors.split.is_empty() {
-            Err(SetupError::SurvivorsDiverged { urls: survivors.split })
-        } else if let Some(url) = survivors.newest_before(&own.end) {
-            Err(SetupError::SurvivorAhead { url })
-        } else if let Some(url) = survivors.damaged {
-            Err(SetupError::SurvivorDamaged { url })
-        } else if let Some((url, reason)) = survivors.unasked.pop_first() {
-            Err(SetupError::SurvivorNotAsked { url, reason })
-        } else if guard == RescueGuard::Ignore
-            && own.has_lost_entries
-            && survivors.fellows.is_empty()
-        {
-            Ok(RescueNeed::Restart) // a silent member may have those entries, so only the command rescues this one
         } else {
-            let former: BTreeSet<_> =
-                own.last.urls().filter(|url| !self.intent.is_own(url)).collect();
-            Ok(RescueNeed::Rescue { former_urls: former.into_iter().cloned().collect() })
+            self.judge_rescue(own, survivors, earlier)
         };
 
         // The other refusals advise an ordinary start, or to stop members. Either would harm a copy's real cluster.
-        if may_be_copy && (was_refused || need.is_err()) {
-            let (url, recorded) = (self.intent.url(), own.recorded_urls());
-            return Err(SetupError::RescueOfCopy { url, recorded, reason: finding(need.err()) });
+        let is_refused = was_refused || need.is_err();
+        if may_be_copy && is_refused {
+            return Err(SetupError::RescueOfCopy {
+                url: self.intent.url(),
+                recorded: own.recorded_urls(),
+                reason: finding(need.err()),
+            });
         }
         if was_refused { Ok(RescueNeed::Restart) } else { need }
+    }
+
+    /// Asks until every known URL was tried, and the time to listen has passed. A repeated order waits only until a
+    /// majority answers.
+    async fn gather_survivors(
+        &self,
+        own: &Survivor,
+        is_repeated: bool,
+    ) -> Result<Survivors, SetupError> {
+        // Survivors that are all told to rescue have to find each other.
+        let mut rounds = self.rounds(LONG_TIMEOUT);
+        let proposal = own.end.proposal;
+        let question = own.end.committed.map(|committed| AskerLog { committed, proposal });
+        rounds.identity = Some(Identity::new(own.end.member, own.end.cluster));
+        rounds.log = Some((json(&question), own.end.responder(Arc::clone(&own.log), own.commit)));
+        self.intent.learn(&mut rounds.urls, own.committed.urls().chain(own.last.urls()));
+
+        let time = if is_repeated { rounds.timeout } else { self.intent.founding_delay };
+        let mut survivors = Survivors::default();
+        let gather = async |evidence: Evidence, urls: &mut Vec<String>| {
+            self.note_round(own, &evidence, &mut survivors, urls).await;
+
+            // A process that cannot be asked is tried a little longer, because it may be starting or stopping.
+            let grace =
+                if survivors.unasked.is_empty() { Duration::ZERO } else { self.asker.timeout };
+            let is_complete = urls.len() == evidence.peers.len()
+                && evidence.listened >= time.saturating_add(grace);
+            let may_restart = is_repeated && survivors.have_majority(own);
+            Ok::<_, SetupError>(if is_complete || may_restart {
+                Next::Done(())
+            } else {
+                Next::Listen
+            })
+        };
+        rounds.run(gather).await?;
+        Ok(survivors)
+    }
+
+    /// Adds the evidence of one round to `survivors`, and the URLs that it names to `urls`.
+    async fn note_round(
+        &self,
+        own: &Survivor,
+        evidence: &Evidence,
+        survivors: &mut Survivors,
+        urls: &mut Vec<String>,
+    ) {
+        let running = evidence.peers.iter().map(|peer| (&peer.url, peer.cluster().is_some()));
+        let fitnesses = self.asker.follow_up(running, Fitness::QUERY).await;
+        survivors.unasked.clear();
+        for (peer, reply) in evidence.peers.iter().zip(fitnesses) {
+            let fitness = reply.transpose().and_then(|answer| Fitness::of(&answer));
+            survivors.classify(own, peer, fitness);
+        }
+
+        let was_just_asked = evidence
+            .survivor_asked
+            .is_some_and(|at| evidence.listened < at + self.asker.timeout / 2);
+        if was_just_asked {
+            let reason = "a member that waits for its repair or rescue queries this one";
+            survivors.unasked.insert("an unknown URL".into(), reason.into());
+        }
+
+        let diallers = &evidence.diallers;
+        self.intent.learn(urls, survivors.hear(&diallers.fellows).into_iter());
+        survivors.compare(own, &diallers.summaries);
+
+        let listed = survivors.lists.values().flat_map(Cluster::members);
+        self.intent.learn(urls, listed.flat_map(|member| &member.peer_urls));
+        if diallers.misdirected.is_some_and(|(cluster, _)| cluster == own.end.cluster) {
+            self.intent.learn(urls, diallers.misdirected_urls.iter()); // it looks for this member's successor
+        }
+    }
+
+    /// Decides about a member that is no majority by itself. The first finding that applies is reported.
+    fn judge_rescue(
+        &self,
+        own: &Survivor,
+        mut survivors: Survivors,
+        earlier: Option<&Path>,
+    ) -> Result<RescueNeed, SetupError> {
+        if let Some(url) = survivors.rescued {
+            return Err(SetupError::RescuedElsewhere { url });
+        }
+        if let Some(marker) = earlier {
+            return Err(SetupError::RescueRepeated { marker: marker.to_owned() });
+        }
+
+        let has_majority = survivors.have_majority(own);
+        if has_majority && own.end.out.is_some() && survivors.split.is_empty() {
+            return Ok(RescueNeed::Restart); // which reports the verdict, and its remedy
+        }
+        if has_majority && survivors.fellows_agree() {
+            return Err(SetupError::MajorityAnswers {
+                urls: survivors.fellows.into_keys().collect(),
+            });
+        }
+
+        // Another process may have writes that this log lacks.
+        if !survivors.other_history.is_empty() {
+            let urls = survivors.other_history.into_iter().collect();
+            return Err(SetupError::OtherHistoryAnswers { urls });
+        }
+        if let Some(url) = survivors.diverged.pop_first() {
+            return Err(SetupError::SurvivorDiverged { own: self.intent.url(), url });
+        }
+        if !survivors.split.is_empty() {
+            return Err(SetupError::SurvivorsDiverged { urls: survivors.split });
+        }
+        if let Some(url) = survivors.newest_before(&own.end) {
+            return Err(SetupError::SurvivorAhead { url });
+        }
+        if let Some(url) = survivors.damaged {
+            return Err(SetupError::SurvivorDamaged { url });
+        }
+        if let Some((url, reason)) = survivors.unasked.pop_first() {
+            return Err(SetupError::SurvivorNotAsked { url, reason });
+        }
+
+        // A silent member may have the lost entries, so only the command rescues this one.
+        if self.intent.rescue_guard == RescueGuard::Ignore
+            && own.has_lost_entries
+            && survivors.fellows.is_empty()
+        {
+            return Ok(RescueNeed::Restart);
+        }
+
+        let former: BTreeSet<_> = own.last.urls().filter(|url| !self.intent.is_own(url)).collect();
+        Ok(RescueNeed::Rescue { former_urls: former.into_iter().cloned().collect() })
     }
 }
 
@@ -340,13 +403,21 @@ fn finding(refusal: Option<SetupError>) -> String {
 }
 
 impl Survivors {
+    /// Whether an ordinary start of `own` would find a majority among the survivors.
+    fn have_majority(&self, own: &Survivor) -> bool {
+        let voter = if own.end.out.is_some() { 0 } else { own.end.member }; // no voter has id 0
+        self.are_majority(voter, [&own.committed, &own.last]) && !self.disprove_majority(voter, own)
+    }
+
     /// Whether the survivors can go on together with the member `own`, given the members at its commit index and at the
     /// end of its log. The members at the commit index count only if `own` is alone: another survivor may know that the
     /// whole log is committed.
     fn are_majority(&self, own: u64, [committed, whole]: [&Members; 2]) -> bool {
         let runs =
             |voter: &Member| voter.id == own || self.has_answered(voter.id, &voter.peer_urls);
-        whole.have_majority(runs) && (committed.have_majority(runs) || !self.fellows.is_empty())
+        let is_alone = self.fellows.is_empty();
+        let is_stuck_alone = is_alone && !committed.have_majority(runs);
+        whole.have_majority(runs) && !is_stuck_alone
     }
 
     /// Whether the details of the answers show that an ordinary start would find no majority after all. The member
@@ -357,34 +428,38 @@ impl Survivors {
             return false;
         }
 
-        let removes =
-            |list: &Cluster| list.is_removed(id) && list.epoch() >= own.last.cluster.epoch();
-        let is_removed = self.lists.values().any(removes);
+        let epoch = own.last.cluster.epoch();
+        let is_removed =
+            self.lists.values().any(|list| list.is_removed(id) && list.epoch() >= epoch);
         // An older copy may run at the URL of its successor.
         let runs = |voter: &Member| {
-            voter.id == id && !is_removed
-                || self.fellows.values().flatten().any(|end| end.member == voter.id)
-        };
-        let lacks_majority = |url: &String| {
-            self.lists.get(url).is_some_and(|list| {
-                2 * list.voters().filter(|voter| runs(voter)).count() <= list.voters().count()
-            })
+            let is_self = voter.id == id && !is_removed;
+            is_self || self.fellows.values().flatten().any(|end| end.member == voter.id)
         };
 
         // A fellow's newer log may have other voters. Any newer log forbids the rescue, but not a restart.
         let newest = self.newest_before(&own.end).filter(|url| self.fellows.contains_key(url));
         if let Some(newest) = newest {
-            return lacks_majority(&newest)
-                || !self.lists.contains_key(&newest) && !own.last.have_majority(runs);
+            return match self.lists.get(&newest) {
+                Some(list) => !is_majority(list.voters(), runs),
+                None => !own.last.have_majority(runs),
+            };
+        }
+
+        if !own.last.have_majority(runs) {
+            return true;
+        }
+        if own.committed.have_majority(runs) {
+            return false;
         }
 
         // A change in the tail helps only if a survivor knows that it is committed.
-        let is_stuck = |(url, end): (&String, &Option<LogEnd>)| {
+        self.fellows.iter().all(|(url, end)| {
             let applied = end.filter(|end| !end.replays).and_then(|end| end.committed);
-            applied.is_some_and(|applied| applied.index <= own.commit || lacks_majority(url))
-        };
-        !own.last.have_majority(runs)
-            || !own.committed.have_majority(runs) && self.fellows.iter().all(is_stuck)
+            let lacks_majority =
+                self.lists.get(url).is_some_and(|list| !is_majority(list.voters(), runs));
+            applied.is_some_and(|applied| applied.index <= own.commit || lacks_majority)
+        })
     }
 
     /// The sole voter at `own_url` may run on a copy from before its cluster grew, whose rescue would end the later
@@ -401,12 +476,13 @@ impl Survivors {
         let mut ends = self.fellows.values().chain(self.quarantined.values()).flatten();
         let lacks_commit = ends
             .any(|end| end.committed.is_some_and(|entry| entry.is_in(&*own.log) == Some(false)));
-        match self.newest_before(&own.end) {
-            Some(url) if lacks_commit => Err(SetupError::SurvivorAhead { url }),
-            _ => self
-                .damaged
-                .map_or(Ok(RescueNeed::Alone), |url| Err(SetupError::SurvivorDamaged { url })),
+        if lacks_commit && let Some(url) = self.newest_before(&own.end) {
+            return Err(SetupError::SurvivorAhead { url });
         }
+        if let Some(url) = self.damaged {
+            return Err(SetupError::SurvivorDamaged { url });
+        }
+        Ok(RescueNeed::Alone)
     }
 
     fn fellows_agree(&self) -> bool {
@@ -415,10 +491,12 @@ impl Survivors {
 
     /// The URL of the survivor with the newest log, if that goes before the log that ends at `own`.
     fn newest_before(&self, own: &LogEnd) -> Option<String> {
-        let (mut newest, mut holder) = (own, None);
+        let mut newest = own;
+        let mut holder = None;
         for (url, end) in self.fellows.iter().chain(&self.quarantined) {
             if let Some(end) = end.as_ref().filter(|end| end.goes_before(newest)) {
-                (newest, holder) = (end, Some(url));
+                newest = end;
+                holder = Some(url);
             }
         }
         holder.cloned()
@@ -454,8 +532,8 @@ impl Survivors {
             if !self.has_answered(*id, urls) && !is_known {
                 to_ask.extend(urls);
                 let url = urls.first().cloned().unwrap_or_else(|| "an unknown URL".into());
-                let reason = || format!("member {id:x} dials this one, and does not answer");
-                self.unasked.entry(url).or_insert_with(reason);
+                let reason = format!("member {id:x} dials this one, and does not answer");
+                self.unasked.entry(url).or_insert(reason);
             }
         }
         to_ask
@@ -474,33 +552,34 @@ impl Survivors {
 
     /// Notes the fellows that have diverged from each other, unless one side has a majority.
     fn find_split(&mut self, own: &Survivor, summaries: &BTreeMap<u64, LogSummary>) {
-        let conflict = |one, other| {
-            let logs = summaries.get(&one).zip(summaries.get(&other));
-            logs.is_some_and(|(one, other)| one.conflicts_with(other))
-        };
         let ids: BTreeMap<_, _> = self
             .fellows
             .iter()
             .filter_map(|(url, end)| Some((end.as_ref()?.member, url)))
             .collect();
         let mut disputed = ids.clone();
-        disputed.retain(|one, _| ids.keys().any(|other| conflict(*one, *other)));
+        disputed.retain(|one, _| ids.keys().any(|other| logs_conflict(summaries, *one, *other)));
 
-        let has_majority = |side: &u64| {
-            own.last.have_majority(|voter: &Member| {
-                voter.id == own.end.member && own.end.out.is_none()
-                    || ids.contains_key(&voter.id) && !conflict(*side, voter.id)
+        let has_majority_side = disputed.keys().any(|side| {
+            own.last.have_majority(|voter| {
+                let is_self = voter.id == own.end.member && own.end.out.is_none();
+                let agrees =
+                    ids.contains_key(&voter.id) && !logs_conflict(summaries, *side, voter.id);
+                is_self || agrees
             })
-        };
-        let is_split =
-            self.fellows.values().all(Option::is_some) && !disputed.keys().any(has_majority);
-        self.split = disputed.into_values().filter(|_| is_split).cloned().collect();
+        });
+        let is_split = self.fellows.values().all(Option::is_some) && !has_majority_side;
+        self.split = if is_split { disputed.into_values().cloned().collect() } else { Vec::new() };
     }
 
     /// Takes note of what one peer is to this member.
     fn classify(&mut self, own: &Survivor, peer: &Peer, fitness: Option<Fitness>) {
-        let (url, end, theirs) = (peer.url.clone(), LogEnd::told_by(peer), peer.cluster());
-        if let (Err(error), None) = (&peer.answer, end) {
+        let url = peer.url.clone();
+        let end = LogEnd::told_by(peer);
+        let theirs = peer.cluster();
+        if let Err(error) = &peer.answer
+            && end.is_none()
+        {
             if !matches!(error, QueryError::Unreachable { .. } | QueryError::Url(_)) {
                 self.unasked.insert(url, error.to_string());
             }
@@ -513,13 +592,15 @@ impl Survivors {
         let is_later = theirs.is_some_and(|theirs| theirs.epoch() > own.last.cluster.epoch());
         let objects = theirs.is_some_and(|theirs| own.running.objection(id, theirs).is_some());
         if end.is_some_and(|end| end.nonce == own.end.nonce) {
-            self.is_at_home |= own.last.all().any(|it| it.id == id && peer.is_at(&it.peer_urls));
+            self.is_at_home |=
+                own.last.all().any(|member| member.id == id && peer.is_at(&member.peer_urls));
         } else if end.is_some_and(|end| end.out == Some(Exclusion::Damaged)) {
             self.damaged = Some(url);
         } else if end.map(|end| end.cluster).or(theirs.map(Cluster::id)) != Some(own.end.cluster) {
             let is_restored = matches!(peer.answer, Ok(Answer::Planned(_)));
-            if has_left && (is_restored || end.is_some_and(|end| own.is_no_source_of(&end, theirs)))
-            {
+            let is_other_history =
+                is_restored || end.is_some_and(|end| own.is_no_source_of(&end, theirs));
+            if has_left && is_other_history {
                 self.other_history.insert(url);
             } else if has_left || is_later {
                 self.rescued = Some(url);
@@ -533,6 +614,12 @@ impl Survivors {
             self.lists.extend(theirs.map(|list| (url, list.clone())));
         }
     }
+}
+
+/// Whether both members have sent a summary of their log, and the two conflict.
+fn logs_conflict(summaries: &BTreeMap<u64, LogSummary>, one: u64, other: u64) -> bool {
+    let logs = summaries.get(&one).zip(summaries.get(&other));
+    logs.is_some_and(|(one, other)| one.conflicts_with(other))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use oarlock_membership::{Cluster, Member};
 
 use super::log_end::LogEnd;
 use super::peers::{LONG_TIMEOUT, StartingMember};
+use super::replay::is_majority;
 use super::{SetupError, waits};
 use crate::rounds::{Evidence, Next, Peer};
 
@@ -22,11 +23,14 @@ impl StartingMember<'_> {
         is_rescue: bool,
     ) -> Result<(), SetupError> {
         let ours = &own.cluster.clone().with_births([(own.id, own.birth)].into());
-        let (commit, delay) = (own.hard_state.commit, self.intent.founding_delay);
+        let commit = own.hard_state.commit;
+        let delay = self.intent.founding_delay;
         let mut rounds = self.rounds(LONG_TIMEOUT).planning(own.id, ours);
         let is_list_longer = rounds.urls.iter().any(|url| ours.member_by_peer_url(url).is_none());
         self.intent.learn(&mut rounds.urls, own.others().flat_map(|member| &member.peer_urls));
-        let (listed, nonce) = (rounds.urls.clone(), Some(random_id()));
+        let listed = rounds.urls.clone();
+
+        let nonce = Some(random_id());
         if let Some(mut end) = LogEnd::of(ours.id(), own.id, &*log.reader(), commit) {
             end.birth = Some(own.birth); // or a survivor with the same cluster id would count it for its majority
             end.nonce = nonce; // the list may have this member's address under another name
@@ -37,61 +41,82 @@ impl StartingMember<'_> {
         let mut diallers = Vec::new();
         let decide = async |evidence: Evidence, urls: &mut Vec<String>| {
             if is_alone && !delay.is_zero() {
-                self.intent.learn(&mut diallers, evidence.diallers.misdirected_urls.iter());
-                let dialling = evidence.peers.iter().filter(|peer| peer.is_at(&diallers));
-                let voters = dialling.filter_map(Peer::cluster).flat_map(Cluster::voters);
-                self.intent
-                    .learn(urls, diallers.iter().chain(voters.flat_map(|voter| &voter.peer_urls)));
+                self.learn_diallers(&evidence, &mut diallers, urls);
             }
 
-            let counts = |peer: &&Peer| {
+            let counted = self.present_or_restarting(&evidence).filter(|peer| {
                 let is_self = LogEnd::told_by(peer).is_some_and(|end| end.nonce == nonce);
-                peer.is_at(&listed) && !is_self
-                    || peer.is_at(&diallers) && has_majority(peer, &evidence.peers)
-            };
-            // The old cluster is expected to stop. Any other rival that falls silent may only be restarting.
-            let is_replaced = |old: &Cluster| old.members().any(|member| self.intent.is_at(member));
-            let departed =
-                evidence.departed.iter().filter(|peer| !peer.cluster().is_some_and(is_replaced));
-            let rivals = evidence
-                .peers
-                .iter()
-                .chain(departed)
-                .filter(counts)
-                .filter(|peer| is_rival(peer, ours, is_rescue));
+                let is_listed = peer.is_at(&listed) && !is_self;
+                let dials_with_majority =
+                    peer.is_at(&diallers) && has_majority(peer, &evidence.peers);
+                is_listed || dials_with_majority
+            });
+            let rivals = counted.filter(|peer| is_rival(peer, ours, is_rescue));
             let rivals: Vec<_> = rivals.map(|peer| peer.url.clone()).collect();
-            let error = SetupError::RestoredBesideOther { urls: rivals.clone() };
+            if !rivals.is_empty() {
+                let error = SetupError::RestoredBesideOther { urls: rivals };
+                return if is_rescue {
+                    Err(error)
+                } else {
+                    Ok(Next::Wait(error.to_string(), error))
+                };
+            }
 
             let mut ends = evidence.peers.iter().filter_map(LogEnd::told_by);
-            let is_undecided = ends
-                .any(|end| end.rescues || end.replays && end.cluster != ours.id())
+            let is_undecided = ends.any(|end| may_become_rival(&end, ours))
                 && evidence.listened < delay.saturating_add(self.asker.patience());
-            let must_listen = (is_alone || is_list_longer) && evidence.listened < delay
-                || urls.len() > evidence.peers.len();
-            match rivals.is_empty() {
-                false if is_rescue => Err(error),
-                false => Ok(Next::Wait(error.to_string(), error)),
-                true if is_undecided || must_listen || evidence.is_peer_busy => Ok(Next::Listen),
-                true => Ok(Next::Done(())),
-            }
+            let needs_delay = is_alone || is_list_longer;
+            let is_in_delay = needs_delay && evidence.listened < delay;
+            let has_new_urls = urls.len() > evidence.peers.len();
+            let must_listen = is_undecided || is_in_delay || has_new_urls || evidence.is_peer_busy;
+            Ok(if must_listen { Next::Listen } else { Next::Done(()) })
         };
         rounds.run(decide).await
     }
+
+    /// Adds the members that dial another one at this address to `diallers`. They and their voters join the `urls`.
+    fn learn_diallers(
+        &self,
+        evidence: &Evidence,
+        diallers: &mut Vec<String>,
+        urls: &mut Vec<String>,
+    ) {
+        self.intent.learn(diallers, evidence.diallers.misdirected_urls.iter());
+        let dialling = evidence.peers.iter().filter(|peer| peer.is_at(diallers));
+        let voters = dialling.filter_map(Peer::cluster).flat_map(Cluster::voters);
+        self.intent.learn(urls, diallers.iter().chain(voters.flat_map(|voter| &voter.peer_urls)));
+    }
+
+    /// The peers of this round, and those that have fallen silent, which may only be restarting. The silent members of
+    /// the old cluster are left out, because that is expected to stop.
+    fn present_or_restarting<'a>(&self, evidence: &'a Evidence) -> impl Iterator<Item = &'a Peer> {
+        let departed = evidence
+            .departed
+            .iter()
+            .filter(|peer| !peer.cluster().is_some_and(|old| self.intent.is_listed_in(old)));
+        evidence.peers.iter().chain(departed)
+    }
+}
+
+/// Whether the peer waits for its rescue, or still replays the log of another cluster.
+fn may_become_rival(end: &LogEnd, ours: &Cluster) -> bool {
+    let replays_other_cluster = end.replays && end.cluster != ours.id();
+    end.rescues || replays_other_cluster
 }
 
 /// Whether a majority of the voters of the dialler's cluster is among the `peers`, and runs that cluster.
 fn has_majority(dialler: &Peer, peers: &[Peer]) -> bool {
     let Some(theirs) = dialler.cluster() else { return false };
-    let answers_as = |peer: &Peer, voter: &Member| {
-        let is_voter = match LogEnd::told_by(peer) {
-            Some(end) => end.member == voter.id,
-            None => peer.is_at(&voter.peer_urls), // an earlier release
-        };
-        is_voter && peer.cluster().is_some_and(|known| !waits::differ(theirs, known))
+    is_majority(theirs.voters(), |voter| peers.iter().any(|peer| answers_as(peer, voter, theirs)))
+}
+
+/// Whether the peer is this `voter` of `cluster`, and runs that cluster.
+fn answers_as(peer: &Peer, voter: &Member, cluster: &Cluster) -> bool {
+    let is_voter = match LogEnd::told_by(peer) {
+        Some(end) => end.member == voter.id,
+        None => peer.is_at(&voter.peer_urls), // an earlier release
     };
-    let answering =
-        theirs.voters().filter(|voter| peers.iter().any(|peer| answers_as(peer, voter)));
-    2 * answering.count() > theirs.voters().count()
+    is_voter && peer.cluster().is_some_and(|known| !waits::differ(cluster, known))
 }
 
 /// Whether the peer's cluster is of another history, and both it and `ours` could have a majority.
@@ -104,10 +129,17 @@ fn is_rival(peer: &Peer, ours: &Cluster, is_rescue: bool) -> bool {
 
     // A member that was restored alone has no fellow before it has served.
     let is_other = waits::differ(ours, theirs) || theirs.epoch() > 0 || ours.members().len() == 1;
+    if !is_other {
+        return false;
+    }
+
     let is_ours = |url: &String| ours.member_by_peer_url(url).is_some();
     let elsewhere = theirs.voters().filter(|voter| !voter.peer_urls.iter().any(is_ours)).count();
-    let majority = |cluster: &Cluster| cluster.voters().count() / 2 + 1;
-    let both_fit = majority(ours) + majority(theirs) <= ours.voters().count() + elsewhere;
+    let both_fit = quorum(ours) + quorum(theirs) <= ours.voters().count() + elsewhere;
     let is_apart = is_rescue || ours.members().len() == 1 || !is_ours(&peer.url);
-    is_other && (both_fit || is_apart)
+    both_fit || is_apart
+}
+
+fn quorum(cluster: &Cluster) -> usize {
+    cluster.voters().count() / 2 + 1
 }

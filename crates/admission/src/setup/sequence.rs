@@ -147,7 +147,9 @@ impl<'a, P: Program> Start<'a, P> {
 
     /// Finds out what has happened to the member before this start.
     fn inspect_member(&mut self) -> Result<(), SetupError> {
-        let (state, markers, intent) = (self.state()?, self.disk.markers(), &self.member.intent);
+        let state = self.state()?;
+        let markers = self.disk.markers();
+        let intent = &self.member.intent;
         // A restore writes a snapshot at index 1, and the first leader appends an entry.
         self.directory.is_newly_restored = state.snapshot.is_some() && state.last_index == 1;
         if !intent.goal.is_rescue() || self.program.is_order_explicit() {
@@ -234,23 +236,7 @@ impl<'a, P: Program> Start<'a, P> {
             }
             Question::Join => progress.admitted = Some(member.join().await?.into()),
             Question::JoinOrFound => progress.admitted = Some(member.join_or_found().await?.into()),
-            Question::Restored { is_rescue } => {
-                // A restart does not depend on the lookup of the list.
-                if member.intent.members.is_empty()
-                    && let Ok(Some(members)) = self.program.check(false)
-                {
-                    member.intent.set_members(members);
-                }
-                let log = self.log.as_ref().expect(IN_ORDER);
-                let own =
-                    inspect(log, &*log.snapshots()).map_err(|error| disk.not_booted(error))?;
-                let checked = member.check_restored(&own, log, is_rescue).await;
-                if is_rescue && checked.is_err() {
-                    self.mark_refusal()?;
-                }
-                checked?;
-                self.directory.is_newly_restored = false;
-            }
+            Question::Restored { is_rescue } => self.ask_as_restored(is_rescue).await?,
             Question::ExpectsNewMember => {
                 let earlier = disk.members_in_snapshot();
                 progress.expects_new_member = Some(member.is_expected(earlier.as_ref()).await);
@@ -260,20 +246,7 @@ impl<'a, P: Program> Start<'a, P> {
                 self.may_be_misplaced = !member.check_belongs(recovered).await?;
                 progress.belongs = true;
             }
-            Question::NeedsRescue => {
-                let survivor = self.survivor.take().expect(IN_ORDER);
-                let markers = disk.markers();
-                let earlier = self.directory.follows_rescue.then_some(&*markers.rescued);
-                let need =
-                    member.check_rescue(&survivor, earlier, self.directory.is_refused_copy).await;
-                if self.directory.is_refused_copy && need.is_ok() {
-                    self.program.rescue_is_repeated();
-                }
-                if matches!(need, Ok(RescueNeed::Restart) | Err(_)) {
-                    self.mark_refusal()?;
-                }
-                self.progress.rescue_need = Some(need?);
-            }
+            Question::NeedsRescue => self.ask_about_rescue().await?,
             Question::IsOriginal => {
                 // No refusal is recorded: it would let a forgotten order without checks rescue the member again.
                 member.check_original(&self.survivor.take().expect(IN_ORDER)).await?;
@@ -295,12 +268,50 @@ impl<'a, P: Program> Start<'a, P> {
         Ok(())
     }
 
+    async fn ask_as_restored(&mut self, is_rescue: bool) -> Result<(), SetupError> {
+        // A restart does not depend on the lookup of the list.
+        if self.member.intent.members.is_empty()
+            && let Ok(Some(members)) = self.program.check(false)
+        {
+            self.member.intent.set_members(members);
+        }
+
+        let log = self.log.as_ref().expect(IN_ORDER);
+        let own = inspect(log, &*log.snapshots()).map_err(|error| self.disk.not_booted(error))?;
+        let checked = self.member.check_restored(&own, log, is_rescue).await;
+        if is_rescue && checked.is_err() {
+            self.mark_refusal()?;
+        }
+        checked?;
+
+        self.directory.is_newly_restored = false;
+        Ok(())
+    }
+
+    async fn ask_about_rescue(&mut self) -> Result<(), SetupError> {
+        let survivor = self.survivor.take().expect(IN_ORDER);
+        let markers = self.disk.markers();
+        let earlier = self.directory.follows_rescue.then_some(&*markers.rescued);
+        let was_refused = self.directory.is_refused_copy;
+        let need = self.member.check_rescue(&survivor, earlier, was_refused).await;
+
+        if was_refused && need.is_ok() {
+            self.program.rescue_is_repeated();
+        }
+        if matches!(need, Ok(RescueNeed::Restart) | Err(_)) {
+            self.mark_refusal()?;
+        }
+        self.progress.rescue_need = Some(need?);
+        Ok(())
+    }
+
     fn mark_refusal(&self) -> Result<(), SetupError> {
         Ok(self.disk.markers().mark_refusal(&self.state()?)?)
     }
 
     fn mark(&mut self, marker: Marker) -> Result<(), FileError> {
-        let (intent, markers) = (&self.member.intent, self.disk.markers());
+        let intent = &self.member.intent;
+        let markers = self.disk.markers();
         match &marker {
             Marker::RescueOrdered => markers.mark_rescue()?,
             Marker::RescueBegins(former_urls) => {
@@ -421,13 +432,15 @@ impl<'a, P: Program> Start<'a, P> {
     }
 
     /// The refusal that reports the damage itself.
-    fn unrepaired(&mut self, mut reason: Option<String>) -> Refused<P::Error> {
+    fn unrepaired(&mut self, reason: Option<String>) -> Refused<P::Error> {
         let Damage { fault, cause, .. } = self.damage.take().expect(IN_ORDER);
         // Most removals are intended, so their error is the same with and without repairs.
-        if let Some(reason) =
-            reason.take_if(|reason| fault == DataFault::Removed && reason.as_str() != HAS_ONLY_COPY)
+        if fault == DataFault::Removed
+            && let Some(reason) = &reason
+            && reason != HAS_ONLY_COPY
         {
             log::info!(target: LOG_TARGET, "the removed member does not join again, because {reason}");
+            return Refused { cause, not_repaired: None };
         }
         Refused { cause, not_repaired: reason }
     }

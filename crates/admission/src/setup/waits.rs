@@ -1,9 +1,10 @@
 //! Says why no member admits a joiner, and what would help (M21). All functions here are pure.
 
 use oarlock_core::bootstrap::Answer;
-use oarlock_membership::{Cluster, Member};
+use oarlock_membership::Cluster;
 
 use super::log_end::LogEnd;
+use super::replay::is_majority;
 use super::{Intent, SetupError};
 use crate::rounds::{Evidence, Peer};
 
@@ -20,17 +21,8 @@ pub(super) enum Applicant {
 
 /// The reason to join nobody if two peers are of different clusters or histories: either may hold the real data (M15).
 pub(super) fn two_clusters(evidence: &Evidence, intent: &Intent) -> Option<String> {
-    let cluster_of = |peer: &Peer| {
-        peer.cluster().cloned().or_else(|| Some(Cluster::new(LogEnd::told_by(peer)?.cluster)))
-    };
-    // This member's own cluster counts even after it has fallen silent, unless a rescue or an addition supersedes it.
-    let lists_self = |known: &Cluster| known.members().any(|member| intent.is_at(member));
-    let still_counts = |peer: &&Peer| {
-        let epoch = peer.cluster().map_or(0, Cluster::epoch);
-        peer.cluster().is_none_or(lists_self)
-            && !evidence.clusters().any(|known| lists_self(known) || known.epoch() > epoch)
-    };
-    let peers = evidence.peers.iter().chain(evidence.departed.iter().filter(still_counts));
+    let departed = evidence.departed.iter().filter(|peer| still_counts(peer, evidence, intent));
+    let peers = evidence.peers.iter().chain(departed);
     let known: Vec<_> = peers.filter_map(|peer| Some((&peer.url, cluster_of(peer)?))).collect();
     known.iter().find_map(|(url, one)| {
         let (other_url, _) = known.iter().find(|(_, other)| differ(one, other))?;
@@ -41,16 +33,35 @@ pub(super) fn two_clusters(evidence: &Evidence, intent: &Intent) -> Option<Strin
     })
 }
 
+/// The cluster that the peer runs. Of a peer that has only a log, just the id is known.
+fn cluster_of(peer: &Peer) -> Option<Cluster> {
+    match peer.cluster() {
+        Some(cluster) => Some(cluster.clone()),
+        None => LogEnd::told_by(peer).map(|end| Cluster::new(end.cluster)),
+    }
+}
+
+/// This member's own cluster counts even after it has fallen silent, unless a rescue or an addition supersedes it.
+fn still_counts(departed: &Peer, evidence: &Evidence, intent: &Intent) -> bool {
+    let is_own = departed.cluster().is_none_or(|known| intent.is_listed_in(known));
+    let epoch = departed.cluster().map_or(0, Cluster::epoch);
+    let is_superseded =
+        evidence.clusters().any(|known| intent.is_listed_in(known) || known.epoch() > epoch);
+    is_own && !is_superseded
+}
+
 /// Whether two reports are certainly of different clusters or histories.
 pub(super) fn differ(one: &Cluster, other: &Cluster) -> bool {
-    let has_two_directories = |member: &Member| {
-        one.birth(member.id).zip(other.birth(member.id)).is_some_and(|(one, other)| one != other)
-    };
-    match one.history().zip(other.history()) {
-        _ if one.id() != other.id() => true,
-        Some((one, other)) => one != other,
-        None => one.members().any(has_two_directories),
+    if one.id() != other.id() {
+        return true;
     }
+    if let Some((one, other)) = one.history().zip(other.history()) {
+        return one != other;
+    }
+    one.members().any(|member| {
+        let births = one.birth(member.id).zip(other.birth(member.id));
+        births.is_some_and(|(one, other)| one != other)
+    })
 }
 
 /// Why a peer that runs no cluster holds the member up; `None` for a fellow founder.
@@ -97,24 +108,15 @@ pub(super) fn advice(
     intent: &Intent,
     applicant: Applicant,
 ) -> Option<&'static str> {
-    let plan_of = |peer: &Peer| match (&peer.answer, &peer.log_end) {
-        (Ok(Answer::Planned(theirs)), None) => Some(theirs.id()),
-        _ => None,
-    };
-    let is_absent = |voter: &&Member| {
-        let mut peers = evidence.peers.iter().filter(|peer| peer.is_at(&voter.peer_urls));
-        peers.any(|peer| peer.cluster().is_none()) || intent.is_at(voter)
-    };
-    let lacks_majority =
-        |known: &Cluster| 2 * known.voters().filter(is_absent).count() >= known.voters().count();
-    match (evidence.peers.iter().map(plan_of).collect::<Option<Vec<_>>>(), applicant) {
+    let plans: Option<Vec<u64>> = evidence.peers.iter().map(planned_id).collect();
+    match (plans, applicant) {
         (Some(plans), Applicant::Founder(_)) if !plans.contains(&0) => None,
         (Some(_), Applicant::Founder(_) | Applicant::Joiner) => Some(
             "no listed member has data, and one that is set to join (the server's --initial-cluster-state=existing) \
              bootstraps no cluster: put the data back, or restore a backup; for an empty cluster, restart all \
              members as founders (--initial-cluster-state=new)",
         ),
-        _ if !evidence.clusters().all(lacks_majority) => None,
+        _ if evidence.clusters().any(|known| may_have_majority(known, evidence, intent)) => None,
         (_, Applicant::Damaged) => Some(
             "no majority runs: start the other members. If they are lost, this directory may hold the newest \
              writes, so see what a repair of its log keeps (oarlock wal repair) before you rescue a survivor",
@@ -123,4 +125,20 @@ pub(super) fn advice(
             "no majority runs: start the other members, or rescue a survivor if most have lost their data",
         ),
     }
+}
+
+/// The id of the cluster that a peer without data plans.
+fn planned_id(peer: &Peer) -> Option<u64> {
+    match (&peer.answer, &peer.log_end) {
+        (Ok(Answer::Planned(theirs)), None) => Some(theirs.id()),
+        _ => None,
+    }
+}
+
+/// Whether the cluster has a majority without this member, and without the peers that run no cluster.
+fn may_have_majority(known: &Cluster, evidence: &Evidence, intent: &Intent) -> bool {
+    is_majority(known.voters(), |voter| {
+        let mut peers = evidence.peers.iter().filter(|peer| peer.is_at(&voter.peer_urls));
+        !intent.is_at(voter) && peers.all(|peer| peer.cluster().is_some())
+    })
 }
