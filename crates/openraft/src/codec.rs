@@ -124,6 +124,7 @@ pub(crate) fn round_trip<E: Encoding, V: Serialize + DeserializeOwned>(
 ) -> Result<Encoded<V>, Error> {
     const CHANGED: &str = "it comes back as another value, as Some(None) does, or its serialization is not \
                            deterministic, as with the bytes of a protobuf message that has a hash map";
+
     let expected = fingerprint(value).map_err(failed::<E>)?;
     let verify = |bytes: Vec<u8>| {
         if bytes.len() as u64 > limit {
@@ -134,6 +135,7 @@ pub(crate) fn round_trip<E: Encoding, V: Serialize + DeserializeOwned>(
             if fingerprint(&copy) != Ok(expected) { Err(failed::<E>(CHANGED)) } else { Ok(()) };
         Ok(Encoded { bytes, copy, unchanged })
     };
+
     let plain = || verify(E::encode(value).map_err(failed::<E>)?);
     match E::encode_compact(value).map(verify) {
         Some(Ok(compact)) if compact.unchanged.is_ok() => Ok(compact),

@@ -59,6 +59,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
         let reached =
             if applied.is_some() { applied.clone() } else { covered(&mut machine).await? };
         let log = options.start::<Of<C>>(dir, start, reached, snapshots.clone()).await?;
+
         let first = log.last_purged()?.next_index();
         if applied.next_index() < first {
             let will_restore = RESTORES_SNAPSHOT && snapshots.is_none(); // `DiskSnapshots` has done so
@@ -66,6 +67,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
                 return Err(Error::Compacted { first });
             }
         }
+
         if let Some(files) = snapshots {
             log.owner.claim(files, None).await?;
         }

@@ -67,6 +67,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
         let (applied, Found { snapshots, .. }) = discover(applied(machine)).await;
         let (outline, Found { log: old_owner, .. }) = discover(Outline::of(source)).await;
         let (dir, applied, outline) = (dir.into(), applied?, outline?);
+
         let (mut first, end) = (outline.purged.next_index(), outline.last.next_index());
         if outline.vote.is_none() && first.max(end) > 1 {
             return Err(Error::Source(
@@ -75,6 +76,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
                     .into(),
             ));
         }
+
         // Asking `DiskSnapshots` saves the state, which a refused import must not leave behind. So that comes last.
         let starts_from_snapshot = snapshots.is_none() && applied.next_index() < first.max(1);
         let snapshot = if starts_from_snapshot { covered(machine).await? } else { None };
@@ -91,6 +93,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
                     .into(),
             ));
         }
+
         if first == 0 && end > 1 && read(reader, 0..1).await?.is_empty() {
             first = 1; // as openraft's suite allows
         }
@@ -102,12 +105,14 @@ impl<C: RaftTypeConfig> LogStore<C> {
         if Outline::of(source).await? != outline {
             return Err(Error::Source("it has changed meanwhile; stop the member first".into()));
         }
+
         if let Some(files) = snapshots {
             files.require(applied.next_index());
             log.owner.claim(files, old_owner).await?;
         }
         let saved = covered(machine).await?;
         check_reaches(reader, &outline, saved.as_ref()).await?;
+
         let metadata = Metadata { vote: outline.vote, committed: outline.committed };
         log.run(move |log| {
             let metadata = (log.codec().encode_metadata)(&metadata)?;
@@ -137,6 +142,7 @@ async fn check_reaches<C: RaftTypeConfig>(
     if !is_reached {
         return Err(Error::SourceBehind { index });
     }
+
     if outline.vote.as_ref().is_some_and(|vote| Of::<C>::precedes(vote, id)) {
         return Err(Error::Source(format!(
             "its vote is older than its entry {index}; check where it reads the vote from. If the newer vote is lost, \
@@ -166,6 +172,7 @@ fn begin<T: Types>(
             dir.display()
         )));
     }
+
     let mark = SnapshotMark::new(first, TERM, (log.codec().encode_id)(purged)?);
     let _synced_by_release =
         log.wal.append_replacing(&Batch::metadata(IMPORTING).with_install(mark))?;
@@ -187,6 +194,7 @@ async fn copy_entries<C: RaftTypeConfig>(
             largest = largest.max(size);
             unsynced += size;
         }
+
         if unsynced >= SYNC_BYTES {
             log.run(|log| Ok(log.wal.sync()?)).await?;
             unsynced = 0;
@@ -219,6 +227,7 @@ fn write<T: Types>(
     if records.is_empty() {
         return Err(Error::Source(format!("it has a hole at entry {first}; replace this member")));
     }
+
     let sizes = records.iter().map(|record| record.data.len() as u64).collect();
     let _synced_later = log.write(records)?;
     Ok(sizes)

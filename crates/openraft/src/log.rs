@@ -83,12 +83,14 @@ impl<T: Types> Log<T> {
         };
         let thread = std::thread::Builder::new().name("oarlock-flush".into());
         thread.spawn(move || waiting.iter().for_each(flush))?;
+
         let (_maintainer, ends) = (Maintainer::spawn(&wal)?, RwLock::new(()));
         let (codec, owner, warned_of_change) =
             (Box::new(codec), Owner::new(&wal, dir), Once::new());
         let opened_at = wal.last_index();
         let log =
             Self { wal, opened_at, _maintainer, flushes, ends, codec, owner, warned_of_change };
+
         if let Some(last) = log.positions().next_back()
             && log.reader(last).entry(last)?.kind == KIND_END_MARKER
         {
@@ -172,6 +174,7 @@ impl<T: Types> Log<T> {
             }
             records.push(record);
         }
+
         let sent = self.flushes.send((self.write(records)?, done));
         sent.map_err(|_| io::Error::other("a callback of openraft has panicked").into())
     }
@@ -189,6 +192,7 @@ impl<T: Types> Log<T> {
         let _ends = self.ends.write();
         let last_purged = self.last_purged()?.map_or(0, |id| position(T::index(&id)));
         records.retain(|record| record.index > last_purged);
+
         if let Some(first) = records.first()
             && let Some(committed) = self.committed_from(first.index)?
         {
@@ -205,6 +209,7 @@ impl<T: Types> Log<T> {
         if let Some(first) = records.first() {
             self.continue_at(first.index)?;
         }
+
         // A batch must fit into a segment. A crash between two batches leaves a prefix of the entries, as Raft allows.
         let mut rest = &records[..];
         loop {
@@ -270,6 +275,7 @@ impl<T: Types> Log<T> {
         let Some(files) = self.owner.snapshots().filter(|files| !files.covers(index)) else {
             return Ok(false);
         };
+
         let ends = self.ends.read();
         let is_held =
             self.positions().contains(&position(index)) && self.id_at(position(index))? == *last;
@@ -277,6 +283,7 @@ impl<T: Types> Log<T> {
         if !is_held {
             return Ok(false);
         }
+
         log::error!(
             "the log skips the purge up to entry {index}, and keeps growing, because no snapshot in {} covers that \
              entry. Give Raft::new the DiskSnapshots that was opened with the log: machine.clone() returns only the \
@@ -308,6 +315,7 @@ impl<T: Types> Log<T> {
                 T::index(last)
             );
         }
+
         let held = self.positions();
         let (upto, last_purged) = (
             position(T::index(last)).max(held.start - 1),
@@ -320,6 +328,7 @@ impl<T: Types> Log<T> {
         };
         let _synced_by_release = self.wal.append(&mark)?;
         drop(ends);
+
         self.wal.release(upto + 1)?;
         Ok(())
     }

@@ -75,6 +75,7 @@ impl<E: Encoding> Options<E> {
             if let Some(files) = snapshots {
                 log.owner.check(&files, None)?;
             }
+
             match log.is_unused()? {
                 true if has_state => Err(Error::LogMissing { dir }),
                 false if start == Start::First => Err(Error::LogExists { dir }),

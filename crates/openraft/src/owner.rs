@@ -83,6 +83,7 @@ impl Owner {
             if let Some(source) = &source {
                 source.release(Claim::None);
             }
+
             let mut claim = files.claim.lock();
             let _lock = files.lock().map_err(|error| files.failed(error))?;
             owner.check(&files, source.as_deref())?;

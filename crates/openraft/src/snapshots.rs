@@ -188,6 +188,7 @@ impl Files {
             Claim::Held { .. } => None,
             Claim::Closed => return Err(io::Error::other("its log is closed; open that again")),
         };
+
         let store = snapshot::Options::new().vfs(self.disk.clone()).open(&self.dir)?;
         let newest = store.list().first().map_or(0, |newest| newest.index);
         let is_shared = matches!(*claim, Claim::None) && self.has_other_writer();
@@ -198,12 +199,14 @@ impl Files {
         if newest > next_index {
             return Ok(());
         }
+
         let mut file = store.create(next_index, 0)?;
         file.hurry(); // an installation, or a follower that needs the snapshot, may wait for the lock
         for part in [&MAGIC[..], &(meta.len() as u64).to_le_bytes(), meta, data] {
             file.write_all(part)?;
         }
         file.commit()?;
+
         self.require(next_index);
         self.saved.store(next_index, SeqCst);
         store.purge(next_index)?;
@@ -220,6 +223,7 @@ impl Files {
         };
         // A killed process may have left the file's name unsynced, and openraft will purge the entries that it covers.
         self.disk.sync_dir(&self.dir)?;
+
         let mut content = Vec::new();
         let read = match store.open_file(newest.index, newest.term) {
             Err(error @ snapshot::Error::UnknownVersion { .. }) => return Err(error.into()),
@@ -227,6 +231,7 @@ impl Files {
             Ok(mut file) => file.read_to_end(&mut content),
         };
         self.saved.store(if read.is_ok() { newest.index } else { 0 }, SeqCst);
+
         if let Err(error) = read {
             if newest.index <= self.required() {
                 log::error!(
@@ -241,6 +246,7 @@ impl Files {
             );
             return Err(io::Error::new(error.kind(), reason));
         }
+
         let foreign = "another program, or a later version, wrote it; use another directory";
         let parts =
             split(content).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, foreign))?;

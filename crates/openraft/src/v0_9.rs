@@ -220,12 +220,14 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for LogStore<C> {
                 return Ok(());
             }
         }
+
         let index = last.index;
         if let Some(applied) = &mut self.applied
             && applied.wait_for(|applied| *applied >= Some(index)).await.is_err()
         {
             return Err(StorageIOError::write_logs(Error::SnapshotNotInstalled { index }).into());
         }
+
         let purge = if self.applied.is_some() { Log::purge } else { Log::purge_unguarded };
         Ok(self.log.run(move |log| purge(log, &last)).await.map_err(StorageIOError::write_logs)?)
     }

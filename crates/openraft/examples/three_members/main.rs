@@ -41,6 +41,7 @@ impl Member {
         } else {
             LogStore::open_existing(&options, dir.join("wal"), machine).await?
         };
+
         let config = Config {
             heartbeat_interval: 200,
             election_timeout_min: 600,
@@ -92,6 +93,7 @@ impl Member {
 fn run_member(root: &Path, id: u64, is_new: bool) -> Result {
     let runtime = Runtime::new()?;
     let member = runtime.block_on(Member::start(root, id, is_new))?;
+
     let socket = Network(root.into()).peer(id).0;
     let _ = fs::remove_file(&socket); // that of a killed process
     let listener = UnixListener::bind(socket)?;
@@ -130,6 +132,7 @@ fn main() -> Result {
     if let [_, mode, root, id] = &Vec::from_iter(env::args())[..] {
         return run_member(root.as_ref(), id.parse()?, mode == "new");
     }
+
     let root = tempfile::tempdir()?;
     let network = Network(root.path().into());
     let start = |mode: &str, id: u64| -> Result<Process> {

@@ -39,6 +39,7 @@ impl<M> DiskSnapshots<M> {
         let own = machine.get_current_snapshot().await.map_err(Error::of_machine)?;
         let applied = applied(&mut machine).await?.next_index();
         files.require(own.as_ref().map_or(0, |own| own.meta.last_log_id.next_index()).max(applied));
+
         if let Some(Snapshot { meta, snapshot }) = load::<C, M::SnapshotData>(&files).await?.or(own)
             && meta.last_log_id.next_index() > applied
         {
@@ -125,6 +126,7 @@ where
         if stored.is_some() || self.files.required() == 0 {
             return Ok(stored);
         }
+
         let force = true;
         let builder = self.try_create_snapshot_builder(force).await;
         let refused =

@@ -38,6 +38,7 @@ impl<M> DiskSnapshots<M> {
         let own = machine.get_current_snapshot().await.map_err(Error::of_machine)?;
         let applied = applied(&mut machine).await?.next_index();
         files.require(own.as_ref().map_or(0, |own| own.meta.last_log_id.next_index()).max(applied));
+
         if let Some(Snapshot { meta, snapshot }) = load::<C>(&files).await?.or(own)
             && meta.last_log_id.next_index() > applied
         {
@@ -122,6 +123,7 @@ where
         self.machine.install_snapshot(meta, Box::new(copy)).await?;
         let checked = check_installed(&mut self.machine, meta).await;
         checked.map_err(StorageIOError::write_state_machine)?;
+
         self.files
             .save(meta.last_log_id.next_index(), meta, bytes)
             .await
