@@ -122,27 +122,33 @@ pub(crate) fn round_trip<E: Encoding, V: Serialize + DeserializeOwned>(
     value: &impl Serialize,
     limit: u64,
 ) -> Result<Encoded<V>, Error> {
-    const CHANGED: &str = "it comes back as another value, as Some(None) does, or its serialization is not \
-                           deterministic, as with the bytes of a protobuf message that has a hash map";
-
     let expected = fingerprint(value).map_err(failed::<E>)?;
-    let verify = |bytes: Vec<u8>| {
-        if bytes.len() as u64 > limit {
-            return Err(oarlock_wal::Error::TooLarge { bytes: bytes.len() as u64, limit }.into());
-        }
-        let copy = decode::<E, V>(&bytes)?;
-        let unchanged =
-            if fingerprint(&copy) != Ok(expected) { Err(failed::<E>(CHANGED)) } else { Ok(()) };
-        Ok(Encoded { bytes, copy, unchanged })
-    };
 
-    let plain = || verify(E::encode(value).map_err(failed::<E>)?);
-    match E::encode_compact(value).map(verify) {
+    let plain = || verify::<E, V>(E::encode(value).map_err(failed::<E>)?, expected, limit);
+    match E::encode_compact(value).map(|bytes| verify::<E, V>(bytes, expected, limit)) {
         Some(Ok(compact)) if compact.unchanged.is_ok() => Ok(compact),
         // If the serialization varies, `check_request` may have accepted a value that fits only in the compact form.
         Some(Ok(compact)) => Ok(plain().unwrap_or(compact)),
         _ => plain(),
     }
+}
+
+/// Checks that `bytes` are within `limit`, and decode. Notes whether the copy has the `expected` fingerprint.
+fn verify<E: Encoding, V: Serialize + DeserializeOwned>(
+    bytes: Vec<u8>,
+    expected: u64,
+    limit: u64,
+) -> Result<Encoded<V>, Error> {
+    const CHANGED: &str = "it comes back as another value, as Some(None) does, or its serialization is not \
+                           deterministic, as with the bytes of a protobuf message that has a hash map";
+    if bytes.len() as u64 > limit {
+        return Err(oarlock_wal::Error::TooLarge { bytes: bytes.len() as u64, limit }.into());
+    }
+
+    let copy = decode::<E, V>(&bytes)?;
+    let is_changed = fingerprint(&copy) != Ok(expected);
+    let unchanged = if is_changed { Err(failed::<E>(CHANGED)) } else { Ok(()) };
+    Ok(Encoded { bytes, copy, unchanged })
 }
 
 fn encode_metadata<E: Encoding, T: Types>(metadata: &Metadata<T>) -> Result<Vec<u8>, Error> {

@@ -55,7 +55,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
         start: Start,
     ) -> Result<(Self, Started<M>), Error> {
         let (applied, found) = discover(applied(&mut machine)).await;
-        let (applied, snapshots) = (applied?, found.snapshots);
+        let applied = applied?;
+        let snapshots = found.snapshots;
         let reached =
             if applied.is_some() { applied.clone() } else { covered(&mut machine).await? };
         let log = options.start::<Of<C>>(dir, start, reached, snapshots.clone()).await?;

@@ -66,9 +66,12 @@ impl<C: RaftTypeConfig> LogStore<C> {
     ) -> Result<(), Error> {
         let (applied, Found { snapshots, .. }) = discover(applied(machine)).await;
         let (outline, Found { log: old_owner, .. }) = discover(Outline::of(source)).await;
-        let (dir, applied, outline) = (dir.into(), applied?, outline?);
+        let dir = dir.into();
+        let applied = applied?;
+        let outline = outline?;
 
-        let (mut first, end) = (outline.purged.next_index(), outline.last.next_index());
+        let mut first = outline.purged.next_index();
+        let end = outline.last.next_index();
         if outline.vote.is_none() && first.max(end) > 1 {
             return Err(Error::Source(
                 "it has a leader's entries, but no vote; check where it reads the vote from. If the vote is lost, \
@@ -185,7 +188,9 @@ async fn copy_entries<C: RaftTypeConfig>(
     log: &Arc<Log<Of<C>>>,
     mut left: Range<u64>,
 ) -> Result<(), Error> {
-    let (mut count, mut largest, mut unsynced) = (1, 1, 0);
+    let mut count = 1;
+    let mut largest = 1;
+    let mut unsynced = 0;
     while !left.is_empty() {
         let wanted = left.start..left.start.saturating_add(count).min(left.end);
         let entries = read(source, wanted.clone()).await?;
@@ -210,19 +215,14 @@ fn write<T: Types>(
     wanted: Range<u64>,
     entries: Vec<T::Entry>,
 ) -> Result<Vec<u64>, Error> {
-    let (first, mut records) = (wanted.start, Vec::new());
+    let first = wanted.start;
+    let mut records = Vec::new();
     for (index, entry) in wanted.zip(entries) {
         if T::index(&T::log_id(&entry)) != index {
             break;
         }
         let record = log.record(&entry).and_then(|(record, unchanged)| unchanged.map(|()| record));
-        records.push(record.map_err(|error| {
-            let remedy =
-                if matches!(error, Error::Wal(_)) { "larger segments" } else { "another encoding" };
-            Error::Source(format!(
-                "purge its entry {index}, or choose {remedy} in the options: {error}"
-            ))
-        })?);
+        records.push(record.map_err(|error| not_storable(index, &error))?);
     }
     if records.is_empty() {
         return Err(Error::Source(format!("it has a hole at entry {first}; replace this member")));
@@ -231,4 +231,10 @@ fn write<T: Types>(
     let sizes = records.iter().map(|record| record.data.len() as u64).collect();
     let _synced_later = log.write(records)?;
     Ok(sizes)
+}
+
+fn not_storable(index: u64, error: &Error) -> Error {
+    let remedy =
+        if matches!(error, Error::Wal(_)) { "larger segments" } else { "another encoding" };
+    Error::Source(format!("purge its entry {index}, or choose {remedy} in the options: {error}"))
 }

@@ -76,25 +76,22 @@ impl<T: Types> Log<T> {
 
     /// Takes over a WAL that this crate has written.
     pub(crate) fn new(wal: Wal, dir: &Path, codec: Codec<T>) -> Result<Self, Error> {
-        let (flushes, waiting) = sync_channel(MAX_UNFLUSHED);
-        let synced = wal.clone();
-        let flush = move |(ticket, done): (Ticket, Flushed)| {
-            done(synced.wait(ticket).map_err(io::Error::other));
+        let log = Self {
+            flushes: spawn_flusher(wal.clone())?,
+            _maintainer: Maintainer::spawn(&wal)?,
+            ends: RwLock::new(()),
+            codec: Box::new(codec),
+            owner: Owner::new(&wal, dir),
+            warned_of_change: Once::new(),
+            opened_at: wal.last_index(),
+            wal,
         };
-        let thread = std::thread::Builder::new().name("oarlock-flush".into());
-        thread.spawn(move || waiting.iter().for_each(flush))?;
-
-        let (_maintainer, ends) = (Maintainer::spawn(&wal)?, RwLock::new(()));
-        let (codec, owner, warned_of_change) =
-            (Box::new(codec), Owner::new(&wal, dir), Once::new());
-        let opened_at = wal.last_index();
-        let log =
-            Self { wal, opened_at, _maintainer, flushes, ends, codec, owner, warned_of_change };
 
         if let Some(last) = log.positions().next_back()
             && log.reader(last).entry(last)?.kind == KIND_END_MARKER
         {
-            log.wal.wait(log.wal.truncate(last)?)?;
+            let ticket = log.wal.truncate(last)?;
+            log.wal.wait(ticket)?;
         }
         Ok(log)
     }
@@ -129,8 +126,8 @@ impl<T: Types> Log<T> {
         let ends = self.ends.write();
         let mut metadata = self.metadata()?;
         change(&mut metadata);
-        let ticket =
-            self.wal.append(&Batch::metadata((self.codec().encode_metadata)(&metadata)?))?;
+        let batch = Batch::metadata((self.codec().encode_metadata)(&metadata)?);
+        let ticket = self.wal.append(&batch)?;
         drop(ends);
         Ok(self.wal.wait(ticket)?)
     }
@@ -175,7 +172,8 @@ impl<T: Types> Log<T> {
             records.push(record);
         }
 
-        let sent = self.flushes.send((self.write(records)?, done));
+        let ticket = self.write(records)?;
+        let sent = self.flushes.send((ticket, done));
         sent.map_err(|_| io::Error::other("a callback of openraft has panicked").into())
     }
 
@@ -198,9 +196,7 @@ impl<T: Types> Log<T> {
         {
             // Writing a committed entry again would remove those after it.
             for record in records.iter().filter(|record| record.index <= committed) {
-                if T::log_id(&(self.codec().decode_entry)(&record.data)?)
-                    != self.id_at(record.index)?
-                {
+                if self.id_of(record)? != self.id_at(record.index)? {
                     return Err(Error::Committed { index: record.index - 1 });
                 }
             }
@@ -213,12 +209,12 @@ impl<T: Types> Log<T> {
         // A batch must fit into a segment. A crash between two batches leaves a prefix of the entries, as Raft allows.
         let mut rest = &records[..];
         loop {
-            let batch;
-            (batch, rest) = rest.split_at(batch_len(rest, self.wal.batch_limit()));
+            let (batch, later) = rest.split_at(batch_len(rest, self.wal.batch_limit()));
             let ticket = self.wal.append(&Batch::of(batch))?;
-            if rest.is_empty() {
+            if later.is_empty() {
                 return Ok(ticket);
             }
+            rest = later;
         }
     }
 
@@ -230,7 +226,8 @@ impl<T: Types> Log<T> {
         }
         let Some(committed) = self.metadata()?.committed else { return Ok(None) };
         let at = position(T::index(&committed));
-        Ok((first <= at && held.contains(&at) && self.id_at(at)? == committed).then_some(at))
+        let is_held = first <= at && held.contains(&at) && self.id_at(at)? == committed;
+        Ok(is_held.then_some(at))
     }
 
     /// The handle for a read from `position` on. Opening has not checked the older entries, and through a map an
@@ -240,7 +237,12 @@ impl<T: Types> Log<T> {
     }
 
     fn id_at(&self, position: u64) -> Result<T::LogId, Error> {
-        Ok(T::log_id(&(self.codec().decode_entry)(&self.reader(position).entry(position)?.data)?))
+        self.id_of(&self.reader(position).entry(position)?)
+    }
+
+    fn id_of(&self, record: &Entry) -> Result<T::LogId, Error> {
+        let entry = (self.codec().decode_entry)(&record.data)?;
+        Ok(T::log_id(&entry))
     }
 
     /// Refuses a hole before the position `first`. A new log may begin at any index, as openraft's suite requires.
@@ -317,10 +319,8 @@ impl<T: Types> Log<T> {
         }
 
         let held = self.positions();
-        let (upto, last_purged) = (
-            position(T::index(last)).max(held.start - 1),
-            (self.codec().encode_id)(&Some(last.clone()))?,
-        );
+        let upto = position(T::index(last)).max(held.start - 1);
+        let last_purged = (self.codec().encode_id)(&Some(last.clone()))?;
         let mark = if upto < held.end {
             Batch::compact(SnapshotMark::new(upto, self.wal.term(upto)?, last_purged))
         } else {
@@ -349,6 +349,17 @@ impl<T> Drop for Log<T> {
         self.owner.release(Claim::None);
         let _ = self.wal.clone().close(); // the WAL has logged a failure, and recovers at the next start
     }
+}
+
+/// Starts the thread that waits for each ticket, and then calls its callback. It ends when the sender is dropped.
+fn spawn_flusher(wal: Wal) -> io::Result<SyncSender<(Ticket, Flushed)>> {
+    let (flushes, waiting) = sync_channel::<(Ticket, Flushed)>(MAX_UNFLUSHED);
+    std::thread::Builder::new().name("oarlock-flush".into()).spawn(move || {
+        for (ticket, done) in waiting {
+            done(wal.wait(ticket).map_err(io::Error::other));
+        }
+    })?;
+    Ok(flushes)
 }
 
 /// The indexes in `range`.

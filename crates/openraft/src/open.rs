@@ -76,16 +76,19 @@ impl<E: Encoding> Options<E> {
                 log.owner.check(&files, None)?;
             }
 
-            match log.is_unused()? {
-                true if has_state => Err(Error::LogMissing { dir }),
-                false if start == Start::First => Err(Error::LogExists { dir }),
-                _ => match log.metadata()?.vote.zip(reached) {
-                    Some((vote, id)) if T::precedes(&vote, &id) => {
-                        Err(Error::LogStale { dir, index: T::index(&id) })
-                    }
-                    _ => Ok(log),
-                },
+            let is_unused = log.is_unused()?;
+            if is_unused && has_state {
+                return Err(Error::LogMissing { dir });
             }
+            if !is_unused && start == Start::First {
+                return Err(Error::LogExists { dir });
+            }
+            if let Some((vote, id)) = log.metadata()?.vote.zip(reached)
+                && T::precedes(&vote, &id)
+            {
+                return Err(Error::LogStale { dir, index: T::index(&id) });
+            }
+            Ok(log)
         })
         .await
     }
@@ -94,15 +97,16 @@ impl<E: Encoding> Options<E> {
     pub(crate) async fn unused_log<T: Types>(&self, dir: PathBuf) -> Result<Arc<Log<T>>, Error> {
         let options = self.log.clone();
         blocking(move || {
-            let (wal, codec) = (options.open_or_create(&dir, IMPORTING)?, Codec::new::<E>());
+            let wal = options.open_or_create(&dir, IMPORTING)?;
+            let codec = Codec::new::<E>();
             let stored = wal.metadata();
             // `LogStore::open` may have created the empty log, with another encoding.
             let is_blank = stored == BLANK_JSON || stored == blank_metadata(&codec)?;
-            if stored == IMPORTING || is_blank && wal.last_index() == 0 {
-                Log::new(wal, &dir, codec).map(Arc::new)
-            } else {
-                Err(Error::LogExists { dir })
+            let is_empty = is_blank && wal.last_index() == 0;
+            if stored != IMPORTING && !is_empty {
+                return Err(Error::LogExists { dir });
             }
+            Log::new(wal, &dir, codec).map(Arc::new)
         })
         .await
     }

@@ -54,7 +54,8 @@ pub(crate) struct Owner {
 impl Owner {
     pub(crate) fn new(wal: &Wal, dir: &Path) -> Arc<Self> {
         let dir = path::absolute(dir).unwrap_or_else(|_| dir.into());
-        let (id, path) = (format!("{:016x}", wal.log_id()), dir.display().to_string());
+        let id = format!("{:016x}", wal.log_id());
+        let path = dir.display().to_string();
         let is_new = wal.last_index() == 0 || wal.metadata() == IMPORTING;
         Arc::new(Self { id, path, is_new, claimed: Mutex::new(None) })
     }
@@ -64,9 +65,9 @@ impl Owner {
         let text = read(files).map_err(|error| files.failed(error))?;
         let [id, copy, path] = Vec::from_iter(text.splitn(3, ' '))[..] else { return Ok(()) };
         let is_damaged = id != copy;
-        let succeeds = self.is_new && Path::new(path) == Path::new(&self.path)
-            || source.is_some_and(|source| source.id == id);
-        if id == self.id || succeeds || is_damaged {
+        let succeeds_at_path = self.is_new && Path::new(path) == Path::new(&self.path);
+        let succeeds_source = source.is_some_and(|source| source.id == id);
+        if id == self.id || succeeds_at_path || succeeds_source || is_damaged {
             return Ok(());
         }
         Err(Error::SnapshotsOfOtherLog { dir: files.dir.clone(), owner: path.into() })

@@ -108,8 +108,14 @@ pub(crate) struct Files {
 impl Files {
     pub(crate) fn new(disk: Arc<dyn Vfs>, dir: PathBuf) -> Result<Arc<Self>, Error> {
         let dir = disk.absolute(&dir).map_err(|source| Error::Snapshot { dir, source })?;
-        let (claim, running) = (Mutex::new(Claim::None), OnceLock::new());
-        Ok(Arc::new(Self { disk, dir, claim, required: 0.into(), saved: 0.into(), running }))
+        Ok(Arc::new(Self {
+            disk,
+            dir,
+            claim: Mutex::new(Claim::None),
+            required: 0.into(),
+            saved: 0.into(),
+            running: OnceLock::new(),
+        }))
     }
 
     pub(crate) fn require(&self, next_index: u64) {
@@ -143,7 +149,8 @@ impl Files {
         Meta: Serialize + DeserializeOwned,
         Data: SnapshotBytes,
     {
-        let (files, meta) = (self.clone(), round_trip::<MessagePack, Meta>(meta, u64::MAX)?.bytes);
+        let files = self.clone();
+        let meta = round_trip::<MessagePack, Meta>(meta, u64::MAX)?.bytes;
         blocking(move || {
             let data = data.into_bytes().map_err(Error::of_machine)?;
             files.write(next_index, &meta, &data).map_err(|error| files.failed(error))?;
@@ -163,10 +170,9 @@ impl Files {
             let Some((meta, data)) = files.read().map_err(|error| files.failed(error))? else {
                 return Ok(None);
             };
-            Ok(Some((
-                decode::<MessagePack, _>(&meta)?,
-                Data::from_bytes(data).map_err(Error::of_machine)?,
-            )))
+            let meta = decode::<MessagePack, _>(&meta)?;
+            let data = Data::from_bytes(data).map_err(Error::of_machine)?;
+            Ok(Some((meta, data)))
         })
         .await
     }
@@ -193,10 +199,13 @@ impl Files {
         let newest = store.list().first().map_or(0, |newest| newest.index);
         let is_shared = matches!(*claim, Claim::None) && self.has_other_writer();
         // A file that this state machine has neither loaded nor saved may be another group's (R10).
-        if newest > self.required() && (is_shared || newest > next_index) {
+        let is_unknown = newest > self.required();
+        let is_outdated = newest > next_index;
+        let is_suspect = is_shared || is_outdated;
+        if is_unknown && is_suspect {
             return Err(in_use());
         }
-        if newest > next_index {
+        if is_outdated {
             return Ok(());
         }
 
@@ -267,7 +276,8 @@ fn in_use() -> io::Error {
 fn split(mut content: Vec<u8>) -> Option<(Vec<u8>, Vec<u8>)> {
     let (len, rest) = content.strip_prefix(&MAGIC)?.split_first_chunk()?;
     let (meta, data) = rest.split_at_checked(u64::from_le_bytes(*len).try_into().ok()?)?;
-    let (meta, start) = (meta.to_vec(), content.len() - data.len());
+    let meta = meta.to_vec();
+    let start = content.len() - data.len();
     content.drain(..start);
     Some((meta, content))
 }

@@ -156,8 +156,8 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for LogStore<C> {
     where
         I: IntoIterator<Item = C::Entry> + Send,
     {
-        let (entries, done) =
-            (Vec::from_iter(entries), Box::new(|synced| callback.io_completed(synced)));
+        let entries = Vec::from_iter(entries);
+        let done = Box::new(|synced| callback.io_completed(synced));
         Ok(self.log.run(move |log| log.append(&entries, done)).await?)
     }
 

@@ -119,8 +119,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
         dir: impl Into<PathBuf>,
         machine: M,
     ) -> Result<(Self, Watched<M>), Error> {
-        let (store, mut machine) =
-            Self::started(open_or_create(options, dir.into()).await?, machine);
+        let log = open_or_create(options, dir.into()).await?;
+        let (store, mut machine) = Self::started(log, machine);
         machine.late_owner = Some(store.log.owner.clone());
         Ok((store, machine))
     }
@@ -201,8 +201,8 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for LogStore<C> {
     where
         I: IntoIterator<Item = C::Entry> + Send,
     {
-        let (entries, done) =
-            (Vec::from_iter(entries), Box::new(|synced| callback.log_io_completed(synced)));
+        let entries = Vec::from_iter(entries);
+        let done = Box::new(|synced| callback.log_io_completed(synced));
         let written = self.log.run(move |log| log.append(&entries, done));
         Ok(written.await.map_err(StorageIOError::write_logs)?)
     }

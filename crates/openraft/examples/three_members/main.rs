@@ -34,7 +34,8 @@ struct Member {
 
 impl Member {
     async fn start(root: &Path, id: u64, is_new: bool) -> Result<Self> {
-        let (options, dir) = (Options::new(), root.join(id.to_string()));
+        let options = Options::new();
+        let dir = root.join(id.to_string());
         let machine = DiskSnapshots::open(&options, dir.join("snap"), Words::default()).await?;
         let (log, machine) = if is_new {
             LogStore::create(&options, dir.join("wal"), machine).await?
@@ -99,7 +100,8 @@ fn run_member(root: &Path, id: u64, is_new: bool) -> Result {
     let listener = UnixListener::bind(socket)?;
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            let (member, runtime) = (member.clone(), runtime.handle().clone());
+            let member = member.clone();
+            let runtime = runtime.handle().clone();
             thread::spawn(move || member.serve(&runtime, stream));
         }
     });
@@ -128,48 +130,59 @@ fn wait_for<T>(what: &str, attempt: impl Fn() -> Option<T>) -> Result<T> {
     Err(format!("waited in vain for {what}").into())
 }
 
+/// Starts member `id` as a child process. The `mode` is "new" or "restart".
+fn start(root: &Path, mode: &str, id: u64) -> Result<Process> {
+    let mut command = Command::new(env::current_exe()?);
+    command.arg(mode).arg(root).arg(id.to_string());
+    Ok(Process(command.stdin(Stdio::piped()).spawn()?))
+}
+
+/// Adds the word with this number through the leader, and checks that the earlier ones are there.
+fn add(network: &Network, number: usize) -> Result {
+    let call = Call::Add(format!("word {number}"));
+    let count: usize =
+        wait_for("a leader", || (1..=3).find_map(|id| network.peer(id).call(&call).ok()))?;
+    assert_eq!(count, number, "acknowledged words are lost");
+    Ok(())
+}
+
+fn wait_for_purge(network: &Network, id: u64) -> Result<u64> {
+    wait_for("a purge", || {
+        network.peer(id).call::<u64>(&Call::Purged).ok().filter(|count| *count > 0)
+    })
+}
+
 fn main() -> Result {
     if let [_, mode, root, id] = &Vec::from_iter(env::args())[..] {
         return run_member(root.as_ref(), id.parse()?, mode == "new");
     }
 
-    let root = tempfile::tempdir()?;
-    let network = Network(root.path().into());
-    let start = |mode: &str, id: u64| -> Result<Process> {
-        let mut command = Command::new(env::current_exe()?);
-        command.arg(mode).arg(root.path()).arg(id.to_string());
-        Ok(Process(command.stdin(Stdio::piped()).spawn()?))
-    };
-    let add = |number: usize| -> Result {
-        let call = Call::Add(format!("word {number}"));
-        let count: usize =
-            wait_for("a leader", || (1..=3).find_map(|id| network.peer(id).call(&call).ok()))?;
-        assert_eq!(count, number, "acknowledged words are lost");
-        Ok(())
-    };
-    let wait_for_purge = |id| {
-        wait_for("a purge", || {
-            network.peer(id).call::<u64>(&Call::Purged).ok().filter(|count| *count > 0)
-        })
-    };
+    let dir = tempfile::tempdir()?;
+    let root = dir.path();
+    let network = Network(root.into());
 
-    let (one, two) = (start("new", 1)?, start("new", 2)?);
+    let one = start(root, "new", 1)?;
+    let two = start(root, "new", 2)?;
     for number in 1..=25 {
-        add(number)?;
+        add(&network, number)?;
     }
-    wait_for_purge(1)?;
-    wait_for_purge(2)?;
-    let three = start("new", 3)?; // it needs a snapshot
-    wait_for_purge(3)?;
+    wait_for_purge(&network, 1)?;
+    wait_for_purge(&network, 2)?;
+
+    let three = start(root, "new", 3)?; // it needs a snapshot
+    wait_for_purge(&network, 3)?;
     drop(two);
-    add(26)?;
+    add(&network, 26)?;
 
     drop((one, three));
-    let (_two, three) = (start("restart", 2)?, start("restart", 3)?);
-    add(27)?; // only member 3 has all words
+    let _two = start(root, "restart", 2)?;
+    let three = start(root, "restart", 3)?;
+    add(&network, 27)?; // only member 3 has all words
+
     drop(three);
-    let _one = start("restart", 1)?;
-    add(28)?;
+    let _one = start(root, "restart", 1)?;
+    add(&network, 28)?;
+
     let words: BTreeSet<String> =
         wait_for("a read", || (1..=3).find_map(|id| network.peer(id).call(&Call::Read).ok()))?;
     assert_eq!(words, (1..=28).map(|number| format!("word {number}")).collect());

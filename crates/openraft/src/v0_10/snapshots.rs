@@ -38,7 +38,8 @@ impl<M> DiskSnapshots<M> {
         let files = Files::new(options.snapshot_disk.clone(), dir.into())?;
         let own = machine.get_current_snapshot().await.map_err(Error::of_machine)?;
         let applied = applied(&mut machine).await?.next_index();
-        files.require(own.as_ref().map_or(0, |own| own.meta.last_log_id.next_index()).max(applied));
+        let covered = own.as_ref().map_or(0, |own| own.meta.last_log_id.next_index());
+        files.require(covered.max(applied));
 
         if let Some(Snapshot { meta, snapshot }) = load::<C, M::SnapshotData>(&files).await?.or(own)
             && meta.last_log_id.next_index() > applied
@@ -128,9 +129,11 @@ where
         }
 
         let force = true;
-        let builder = self.try_create_snapshot_builder(force).await;
-        let refused =
-            || io::Error::other("try_create_snapshot_builder(true) must return a builder");
-        builder.ok_or_else(refused)?.build_snapshot().await.map(Some)
+        let Some(mut builder) = self.try_create_snapshot_builder(force).await else {
+            return Err(io::Error::other(
+                "try_create_snapshot_builder(true) must return a builder",
+            ));
+        };
+        builder.build_snapshot().await.map(Some)
     }
 }

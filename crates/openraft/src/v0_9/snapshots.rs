@@ -37,7 +37,8 @@ impl<M> DiskSnapshots<M> {
         let files = Files::new(options.snapshot_disk.clone(), dir.into())?;
         let own = machine.get_current_snapshot().await.map_err(Error::of_machine)?;
         let applied = applied(&mut machine).await?.next_index();
-        files.require(own.as_ref().map_or(0, |own| own.meta.last_log_id.next_index()).max(applied));
+        let covered = own.as_ref().map_or(0, |own| own.meta.last_log_id.next_index());
+        files.require(covered.max(applied));
 
         if let Some(Snapshot { meta, snapshot }) = load::<C>(&files).await?.or(own)
             && meta.last_log_id.next_index() > applied
