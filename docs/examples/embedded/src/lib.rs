@@ -12,12 +12,16 @@ pub async fn register(
     address: &str,
     ttl: i64,
 ) -> Result<Option<i64>, Error> {
-    let (key, lease) = (format!("{PREFIX}{name}"), client.lease_grant(ttl, None).await?.id());
+    let key = format!("{PREFIX}{name}");
+    let lease = client.lease_grant(ttl, None).await?.id();
+
     let is_free = Compare::create_revision(key.clone(), CompareOp::Equal, 0);
     let put = TxnOp::put(key, address, Some(PutOptions::new().with_lease(lease)));
-    if client.txn(Txn::new().when([is_free]).and_then([put])).await?.succeeded() {
+    let response = client.txn(Txn::new().when([is_free]).and_then([put])).await?;
+    if response.succeeded() {
         return Ok(Some(lease));
     }
+
     client.lease_revoke(lease).await?;
     Ok(None)
 }

@@ -69,17 +69,13 @@ impl Range {
     /// Gives the keys from `key` on to the new range `child`.
     fn split(&mut self, entry: &Committed<'_>, key: &str, child: u64) -> Result<(), Failure> {
         let (lower, upper) = self.record()?.bounds.split_at(key);
-        let shrink = |tables: &mut Tables<'_>, record: &mut Record| -> Result<u64, Failure> {
-            let keys = tables.count(&upper)?;
-            (record.bounds, record.keys) = (lower.clone(), record.keys - keys);
-            Ok(keys)
-        };
 
         let parent = self.group.clone();
         let is_forked = parent.fork(entry, child, |group| {
             // No sync: the host flushes the child.
             self.commit(entry.index, Durability::None, |tables, record| {
-                let keys = shrink(tables, record)?;
+                let keys = tables.count(&upper)?;
+                record.shrink(&lower, keys);
                 let first = Record { bounds: upper.clone(), applied: Group::FORK_INDEX, keys };
                 tables.set_record(group.id, &first)
             })?;
@@ -89,7 +85,7 @@ impl Range {
         if !is_forked {
             // With a sync: `accept` may give these keys to another range now, so no crash may bring them back.
             self.commit(entry.index, Durability::Immediate, |tables, record| {
-                shrink(tables, record)?;
+                record.shrink(&lower, tables.count(&upper)?);
                 tables.set_record(parent.id, record)?;
                 tables.delete_unowned(&upper)
             })?;
@@ -173,9 +169,10 @@ struct View {
 impl SnapshotView for View {
     fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
         writeln!(to, "{}", self.bounds)?;
-        self.reader.scan(&self.bounds).map_err(io::Error::other)?.try_for_each(|pair| {
+        for pair in self.reader.scan(&self.bounds).map_err(io::Error::other)? {
             let (key, value) = pair.map_err(io::Error::other)?;
-            writeln!(to, "{} {}", key.value(), value.value())
-        })
+            writeln!(to, "{} {}", key.value(), value.value())?;
+        }
+        Ok(())
     }
 }

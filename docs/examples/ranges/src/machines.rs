@@ -29,9 +29,10 @@ impl Ranges {
         let stored = BTreeMap::from_iter(self.store.read()?.records()?);
         reserved.retain(|(id, _)| !stored.contains_key(id)); // a record takes the place of the reservations
 
-        let is_taken = (stored.iter().map(|(id, record)| (id, &record.bounds)))
-            .chain(reserved.iter().map(|(id, bounds)| (id, bounds)))
-            .any(|(id, bounds)| *id != range && bounds.overlaps(&wanted));
+        let owned = stored.iter().map(|(id, record)| (id, &record.bounds));
+        let awaited = reserved.iter().map(|(id, bounds)| (id, bounds));
+        let is_taken =
+            owned.chain(awaited).any(|(id, bounds)| *id != range && bounds.overlaps(&wanted));
         if !is_taken {
             reserved.insert((range, wanted));
         }
@@ -48,8 +49,8 @@ impl Machines for Ranges {
 
     /// An overlap means that a range here has yet to apply a split, or to be destroyed. The host asks again.
     fn accept(&self, group: Group, descriptor: &[u8]) -> bool {
-        let reserve = || self.reserve(group.id, str::from_utf8(descriptor)?.parse()?);
-        reserve().unwrap_or_else(|error: Failure| {
+        let reserved = parse_bounds(descriptor).and_then(|bounds| self.reserve(group.id, bounds));
+        reserved.unwrap_or_else(|error| {
             log::warn!("cannot take range {}: {error}", group.id);
             false
         })
@@ -60,4 +61,8 @@ impl Machines for Ranges {
         self.reserved.lock().retain(|(id, _)| *id != group.id);
         Ok(())
     }
+}
+
+fn parse_bounds(descriptor: &[u8]) -> Result<Bounds, Failure> {
+    Ok(str::from_utf8(descriptor)?.parse()?)
 }

@@ -51,18 +51,9 @@ fn main() -> ExitCode {
 }
 
 fn serve(id: &str, dir: &Path, hosts: &str, flags: &[&str]) -> Result<(), Failure> {
-    let (id, mut hosts) = (parse(id, "a host's id")?, parse_hosts(hosts)?);
-    let (mut max_keys, mut config) = (10_000, group_config());
-    for flag in flags.chunks(2) {
-        match *flag {
-            ["--max-keys", keys] => max_keys = parse::<u64>(keys, "a number of keys")?.max(1),
-            ["--log-entries", entries] => {
-                let entries = parse(entries, "a number of entries")?;
-                config = config.snapshot_count(entries).snapshot_catchup_entries(entries);
-            }
-            _ => return Err(USAGE.into()),
-        }
-    }
+    let id = parse(id, "a host's id")?;
+    let mut hosts = parse_hosts(hosts)?;
+    let Flags { max_keys, config } = parse_flags(flags)?;
 
     let address = *hosts.get(&id).ok_or(format!("the list of hosts lacks host {id}"))?;
     let listener = TcpListener::bind(address)
@@ -102,11 +93,33 @@ fn parse<T: FromStr>(text: &str, what: &str) -> Result<T, Failure> {
 }
 
 fn parse_hosts(list: &str) -> Result<BTreeMap<u32, SocketAddr>, Failure> {
-    let parse_host = |host: &str| {
+    let mut hosts = BTreeMap::new();
+    for host in list.split(',') {
         let (id, address) = host.split_once('=').ok_or(USAGE)?;
-        Ok((parse(id, "a host's id")?, parse(address, ADDRESS)?))
-    };
-    list.split(',').map(parse_host).collect()
+        hosts.insert(parse(id, "a host's id")?, parse(address, ADDRESS)?);
+    }
+    Ok(hosts)
+}
+
+struct Flags {
+    max_keys: u64,
+    config: Config,
+}
+
+fn parse_flags(flags: &[&str]) -> Result<Flags, Failure> {
+    let mut max_keys = 10_000;
+    let mut config = group_config();
+    for flag in flags.chunks(2) {
+        match *flag {
+            ["--max-keys", keys] => max_keys = parse::<u64>(keys, "a number of keys")?.max(1),
+            ["--log-entries", entries] => {
+                let entries = parse(entries, "a number of entries")?;
+                config = config.snapshot_count(entries).snapshot_catchup_entries(entries);
+            }
+            _ => return Err(USAGE.into()),
+        }
+    }
+    Ok(Flags { max_keys, config })
 }
 
 fn start_host(
@@ -159,12 +172,20 @@ fn watch(host: &Host<Ranges>) -> Result<(), Failure> {
 
 fn call(address: &str, request: &[&str]) -> Result<(), Failure> {
     let mut connection = Connection::open(parse(address, ADDRESS)?)?;
-    let mut call = |request: &str| match connection.call(request)? {
-        answer if answer.starts_with("error ") => Err(answer.into()),
-        answer => Ok(writeln!(io::stdout(), "{answer}")?),
-    };
-    match request {
-        [] => io::stdin().lines().try_for_each(|line| call(&line?)),
-        words => call(&words.join(" ")),
+    if !request.is_empty() {
+        return print_answer(&mut connection, &request.join(" "));
     }
+
+    for line in io::stdin().lines() {
+        print_answer(&mut connection, &line?)?;
+    }
+    Ok(())
+}
+
+fn print_answer(connection: &mut Connection, request: &str) -> Result<(), Failure> {
+    let answer = connection.call(request)?;
+    if answer.starts_with("error ") {
+        return Err(answer.into());
+    }
+    Ok(writeln!(io::stdout(), "{answer}")?)
 }

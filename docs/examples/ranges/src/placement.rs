@@ -22,13 +22,15 @@ pub fn split_large_ranges(host: &Host<Ranges>, max_keys: u64) -> Result<(), Fail
     let store = &host.machines().store;
     let records = store.read()?.records()?;
     for (range, record) in records {
-        if record.keys > max_keys && leads(host, range) {
-            let middle = store.read()?.scan(&record.bounds)?.nth(usize::try_from(record.keys / 2)?);
-            let Some(key) = middle.transpose()?.map(|(key, _)| key.value().to_owned()) else {
-                continue;
-            };
-            serve_here(host, &key, Action::Split)?;
+        if record.keys <= max_keys || !leads(host, range) {
+            continue;
         }
+
+        let middle = store.read()?.scan(&record.bounds)?.nth(usize::try_from(record.keys / 2)?);
+        let Some(key) = middle.transpose()?.map(|(key, _)| key.value().to_owned()) else {
+            continue;
+        };
+        serve_here(host, &key, Action::Split)?;
     }
     Ok(())
 }
@@ -38,10 +40,11 @@ pub fn move_misplaced_ranges(host: &Host<Ranges>) {
     let linked = host.status().linked;
     for range in host.groups().into_iter().filter(|range| leads(host, *range)) {
         let Ok(node) = host.group(range) else { continue };
-        let hosts: BTreeSet<_> = node.cluster().members().map(|it| host_of(it.id)).collect();
+        let hosts: BTreeSet<_> =
+            node.cluster().members().map(|member| host_of(member.id)).collect();
         let may_grow = hosts.len() < REPLICAS && node.cluster().learners().count() == 0;
-        if let Some(to) = linked.iter().find(|it| may_grow && !hosts.contains(it)) {
-            let _ = host.add_member(range, *to).map(|it| it.wait()); // or in a later round
+        if may_grow && let Some(to) = linked.iter().find(|other| !hosts.contains(other)) {
+            let _ = host.add_member(range, *to).map(|added| added.wait()); // or in a later round
         }
 
         let Some((from, to)) = next_move(range, &hosts, &linked) else { continue };
@@ -55,11 +58,15 @@ pub fn move_misplaced_ranges(host: &Host<Ranges>) {
 /// A range belongs on the three hosts that rank highest for it (rendezvous hashing). A member only ever moves up, so
 /// leaders that know different `candidates` do not undo each other's moves.
 pub fn next_move(range: u64, hosts: &BTreeSet<u32>, candidates: &[u32]) -> Option<(u32, u32)> {
-    let rank = |host: &u32| rank(range, *host);
-    let from = hosts.iter().copied().min_by_key(rank)?;
-    let to = candidates.iter().copied().filter(|it| !hosts.contains(it)).max_by_key(rank)?;
     // With more members, a move is under way.
-    (hosts.len() == REPLICAS && rank(&to) > rank(&from)).then_some((from, to))
+    if hosts.len() != REPLICAS {
+        return None;
+    }
+
+    let from = hosts.iter().copied().min_by_key(|host| rank(range, *host))?;
+    let outsiders = candidates.iter().copied().filter(|host| !hosts.contains(host));
+    let to = outsiders.max_by_key(|host| rank(range, *host))?;
+    (rank(range, to) > rank(range, from)).then_some((from, to))
 }
 
 /// `SplitMix64`'s finalizer. The hasher of `std` may differ between versions of Rust, and so between hosts.

@@ -39,10 +39,11 @@ impl Connection {
 
         let mut lines = Vec::new();
         loop {
-            match self.read_line()? {
-                line if line.is_empty() => return Ok(lines.join("\n")),
-                line => lines.push(line),
+            let line = self.read_line()?;
+            if line.is_empty() {
+                return Ok(lines.join("\n"));
             }
+            lines.push(line);
         }
     }
 

@@ -43,7 +43,9 @@ pub fn serve_here(host: &Host<Ranges>, key: &str, action: Action<'_>) -> Result<
                 if reader.owner(key)? != Some(range) {
                     continue;
                 }
-                return Ok(reader.get(key)?.map_or("none".into(), |it| format!("value {it}")));
+                return Ok(reader
+                    .get(key)?
+                    .map_or("none".into(), |value| format!("value {value}")));
             }
         };
 
@@ -71,7 +73,8 @@ impl Router {
         key: &str,
         action: Action<'_>,
     ) -> Result<String, Failure> {
-        let (deadline, mut pause) = (Instant::now() + PATIENCE, Duration::from_millis(1));
+        let deadline = Instant::now() + PATIENCE;
+        let mut pause = Duration::from_millis(1);
         loop {
             let mut answer = serve_here(host, key, action)?;
             for &other in others {

@@ -35,8 +35,9 @@ impl Server {
     pub fn listen(self: &Arc<Self>, listener: &TcpListener) {
         for stream in listener.incoming().flatten() {
             let server = Arc::clone(self);
-            let serve = move || server.serve(Connection::new(stream)?);
-            if let Err(error) = thread::Builder::new().spawn(serve) {
+            let spawned =
+                thread::Builder::new().spawn(move || server.serve(Connection::new(stream)?));
+            if let Err(error) = spawned {
                 log::warn!("cannot serve a connection: {error}");
             }
         }
@@ -45,10 +46,12 @@ impl Server {
     /// Hosts hear only hosts that they know. So this one tells those without a link where it is: when it joins, and
     /// when one of them restarts with a list that lacks it.
     pub fn greet(&self) {
-        let (linked, others) = (self.host.status().linked, self.others.lock().clone());
+        let linked = self.host.status().linked;
+        let others = self.others.lock().clone();
         let hello = format!("hello {} {}", self.host.id(), self.address);
         for (_, address) in others.into_iter().filter(|(id, _)| !linked.contains(id)) {
-            let _ = Connection::open(address).and_then(|mut it| it.call(&hello)); // it may be down
+            // The other host may be down.
+            let _ = Connection::open(address).and_then(|mut connection| connection.call(&hello));
         }
     }
 
@@ -76,11 +79,7 @@ impl Server {
                 Ok(plan.to_string())
             }
             ["hello", id, address] => {
-                let (id, address, mut others) = (id.parse()?, address.parse()?, self.others.lock());
-                if others.get(&id) != Some(&address) {
-                    self.host.add_host(id, &raft_url(address))?;
-                    others.insert(id, address);
-                }
+                self.add_host(id.parse()?, address.parse()?)?;
                 Ok(OK.into())
             }
             ["here", ref words @ ..] => {
@@ -95,6 +94,15 @@ impl Server {
         }
     }
 
+    fn add_host(&self, id: u32, address: SocketAddr) -> Result<(), Failure> {
+        let mut others = self.others.lock();
+        if others.get(&id) != Some(&address) {
+            self.host.add_host(id, &raft_url(address))?;
+            others.insert(id, address);
+        }
+        Ok(())
+    }
+
     /// A line for the host, and one for each of its ranges.
     fn status(&self) -> Result<String, Failure> {
         let reader = self.host.machines().store.read()?;
@@ -103,10 +111,10 @@ impl Server {
         let mut records = reader.records()?;
         records.sort_by(|(_, a), (_, b)| a.bounds.cmp(&b.bounds));
         for (id, record) in records {
-            let (Ok(node), Ok(status)) = (self.host.group(id), self.host.group_status(id)) else {
-                continue;
-            };
-            let mut hosts: Vec<_> = node.cluster().members().map(|it| host_of(it.id)).collect();
+            let Ok(node) = self.host.group(id) else { continue };
+            let Ok(status) = self.host.group_status(id) else { continue };
+            let mut hosts: Vec<_> =
+                node.cluster().members().map(|member| host_of(member.id)).collect();
             hosts.sort_unstable();
 
             write!(

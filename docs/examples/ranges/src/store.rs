@@ -30,6 +30,14 @@ pub struct Record {
     pub keys: u64,
 }
 
+impl Record {
+    /// Narrows the range to `bounds`, outside of which it had `lost_keys`.
+    pub fn shrink(&mut self, bounds: &Bounds, lost_keys: u64) {
+        self.bounds = bounds.clone();
+        self.keys -= lost_keys;
+    }
+}
+
 impl From<(&str, &str, u64, u64)> for Record {
     fn from((start, end, applied, keys): (&str, &str, u64, u64)) -> Self {
         Self { bounds: Bounds { start: start.into(), end: end.into() }, applied, keys }
@@ -47,9 +55,11 @@ impl Store {
         File::open(dir)?.sync_all()?; // redb does not sync the name of a new file
 
         let is_new = store.0.begin_read()?.list_tables()?.next().is_none();
-        store.write(Durability::Immediate, |tables| match is_new && is_founder {
-            true => tables.set_record(FIRST_RANGE, &Record::default()),
-            false => Ok(()),
+        store.write(Durability::Immediate, |tables| {
+            if is_new && is_founder {
+                tables.set_record(FIRST_RANGE, &Record::default())?;
+            }
+            Ok(())
         })?;
         Ok(store)
     }
@@ -138,7 +148,8 @@ impl Tables<'_> {
 
     pub fn set_record(&mut self, range: u64, record: &Record) -> Result<(), Failure> {
         let Record { bounds: Bounds { start, end }, applied, keys } = record;
-        if self.ranges.insert(range, (&**start, &**end, *applied, *keys))?.is_none() {
+        let is_new = self.ranges.insert(range, (&**start, &**end, *applied, *keys))?.is_none();
+        if is_new {
             self.starts.insert(&**start, range)?;
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Converts redb's errors to those of a log.
 
-use oarlock_raftnode::LogError;
+use oarlock_raftnode::storage::LogError;
 
 /// Converts an error of the operation `op`.
 ///

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use oarlock_raftnode::bootstrap::{Boot, boot_or_restart};
 use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::storage::SnapshotFiles;
 use oarlock_raftnode::transport::{TcpOptions, TcpTransport};
-use oarlock_raftnode::{Config, NodeBuilder, SnapshotFiles};
+use oarlock_raftnode::{Config, NodeBuilder};
 use redb_log::{Journal, RedbLog};
 
 fn main() -> Result<(), Box<dyn Error>> {

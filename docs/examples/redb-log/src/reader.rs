@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use oarlock_raftnode::encoding::decode_entry;
 use oarlock_raftnode::raft::eraftpb::Entry;
-use oarlock_raftnode::{LogError, LogReader, LogState};
+use oarlock_raftnode::storage::encoding::decode_entry;
+use oarlock_raftnode::storage::{LogError, LogReader, LogState};
 use parking_lot::Mutex;
 use redb::ReadOnlyTable;
 
@@ -83,7 +83,8 @@ impl LogReader for Reader {
         log.state.check_index(low)?;
         log.state.check_index(high - 1)?;
 
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for index in low..high {
             let (entry, _) = log.read(index)?;
             bytes += entry.data.len() as u64;

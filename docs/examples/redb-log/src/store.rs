@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use oarlock_raftnode::encoding::{decode_state, encode_entry, encode_state};
 use oarlock_raftnode::raft::eraftpb::Entry;
-use oarlock_raftnode::{LogBatch, LogError, LogReader, LogState, LogStore};
+use oarlock_raftnode::storage::encoding::{decode_state, encode_entry, encode_state};
+use oarlock_raftnode::storage::{LogBatch, LogError, LogReader, LogState, LogStore};
 use redb::{Database, Durability, ReadableDatabase, TableDefinition};
 
 use crate::error::failed;
@@ -61,7 +61,8 @@ impl RedbLog {
         };
 
         let entries = transaction.open_table(ENTRIES).map_err(failed("read"))?;
-        let (mut log, mut bytes) = (Version { state, terms: Terms::default(), entries }, 0);
+        let mut log = Version { state, terms: Terms::default(), entries };
+        let mut bytes = 0;
         for index in log.state.first_index..=log.state.last_index {
             let (entry, len) = log.read(index)?;
             log.terms.append(&entry);
@@ -81,7 +82,8 @@ impl RedbLog {
         transaction.set_durability(Durability::None)?;
 
         let mut table = transaction.open_table(ENTRIES)?;
-        let (old_first, old_end) = (old.state.first_index, old.state.last_index + 1);
+        let old_first = old.state.first_index;
+        let old_end = old.state.last_index + 1;
         let kept_end = entries.first().map_or(state.last_index + 1, |first| first.index);
         let released = old_first..state.first_index.min(old_end);
         let overwritten = kept_end.max(old_first)..old_end;

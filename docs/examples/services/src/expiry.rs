@@ -38,24 +38,26 @@ pub(crate) async fn expire_while_leading<S: Leases>(node: &Node<S>) {
 }
 
 async fn expire<S: Leases>(leader: &Leadership<S>) {
-    let mut deadlines = BTreeMap::new();
+    let mut deadlines: BTreeMap<u64, Instant> = BTreeMap::new();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Ok(leases) = leader.read_stale(S::leases) else { return };
 
         let now = Instant::now(); // after reading, so that no lease is timed from before its grant
-        let deadline = |lease: &Lease| {
+        let earlier = std::mem::take(&mut deadlines);
+        for lease in leases {
             let fresh = now + Duration::from_millis(lease.ttl_ms.into());
-            (lease.id, deadlines.get(&lease.id).copied().unwrap_or(fresh))
-        };
-        deadlines = leases.iter().map(deadline).collect();
+            deadlines.insert(lease.id, earlier.get(&lease.id).copied().unwrap_or(fresh));
+        }
 
         let due = deadlines.iter().filter(|(_, deadline)| **deadline <= now);
         let due: Vec<_> = due.map(|(&id, _)| id).take(MAX_LEASES_PER_COMMAND).collect();
+        if due.is_empty() {
+            continue;
+        }
+
         // This takes effect only in the leader's term, so it cannot cut short the time that a successor grants.
-        if !due.is_empty()
-            && let Err(error) = leader.propose(S::expire(due)).await
-        {
+        if let Err(error) = leader.propose(S::expire(due)).await {
             log::warn!("cannot end leases: {error}");
         }
     }

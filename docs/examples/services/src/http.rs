@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::FromRequestParts;
 use axum::http::{StatusCode, request::Parts};
 use axum::response::{IntoResponse, Response};
-use oarlock_service::raftnode::WaitError;
+use oarlock_service::raftnode::error::WaitError;
 use oarlock_service::{Error, Node, Service};
 use serde_json::{Value, json};
 
@@ -72,16 +72,12 @@ impl<S: Service> FromRequestParts<Node<S>> for Caller<S> {
             return Err(Failure(StatusCode::URI_TOO_LONG, "the path is too long".into()));
         }
 
-        match request.headers.get("idempotency-key").and_then(|key| key.to_str().ok()) {
-            Some(key) if (1..=MAX_KEY_BYTES).contains(&key.len()) => {
-                Ok(Self { node: node.clone(), key: key.into() })
-            }
-            _ => {
-                let advice =
-                    format!("send a unique Idempotency-Key of up to {MAX_KEY_BYTES} bytes");
-                Err(Failure(StatusCode::BAD_REQUEST, advice))
-            }
-        }
+        let key = request.headers.get("idempotency-key").and_then(|key| key.to_str().ok());
+        let Some(key) = key.filter(|key| (1..=MAX_KEY_BYTES).contains(&key.len())) else {
+            let advice = format!("send a unique Idempotency-Key of up to {MAX_KEY_BYTES} bytes");
+            return Err(Failure(StatusCode::BAD_REQUEST, advice));
+        };
+        Ok(Self { node: node.clone(), key: key.into() })
     }
 }
 
@@ -106,7 +102,8 @@ impl<C: Clone, S: Service<Command = Request<C>, Output = Answer>> Caller<S> {
                 return Ok(Json(answer?));
             }
 
-            let (node, is_available) = (self.node.with_timeout(left), is_available.clone());
+            let node = self.node.with_timeout(left);
+            let is_available = is_available.clone();
             match node.wait_for(move |state| is_available(state).then_some(())).await {
                 Ok(()) | Err(Error::Wait(WaitError::TimedOut)) => {}
                 Err(error) => return Err(error.into()),

@@ -124,11 +124,9 @@ impl Client {
     fn attempt(&mut self, call: &Call) -> io::Result<Reply> {
         let mut connection = self.connection.take().map_or_else(|| self.connect(), Ok)?;
         let is_slow = matches!(call, Call::Backup | Call::Compact);
-        connection.get_ref().set_read_timeout(Some(if is_slow {
-            COPY_TIMEOUT
-        } else {
-            REPLY_TIMEOUT
-        }))?;
+        let timeout = if is_slow { COPY_TIMEOUT } else { REPLY_TIMEOUT };
+        connection.get_ref().set_read_timeout(Some(timeout))?;
+
         send(connection.get_ref(), call)?;
         let reply = receive(&mut connection)?;
         self.connection = Some(connection);

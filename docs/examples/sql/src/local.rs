@@ -68,10 +68,9 @@ impl LocalCluster {
         let mut client = self.client([member]);
         wait_for("the promotion", || {
             let status = client.status()?;
-            Ok(status["voters"]
-                .as_array()
-                .is_some_and(|ids| ids.contains(&status["id"]))
-                .then_some(()))
+            let voters = status["voters"].as_array();
+            let is_voter = voters.is_some_and(|ids| ids.contains(&status["id"]));
+            Ok(is_voter.then_some(()))
         })
     }
 
@@ -112,12 +111,12 @@ impl LocalCluster {
 
     /// The sum of a counter of the library's `Stats` over the running members.
     pub fn count(&self, counter: &str) -> Result<u64, Failure> {
-        let of = |&member| {
-            Ok(self.client([member]).status()?["stats"][counter]
-                .as_u64()
-                .ok_or("no such counter")?)
-        };
-        self.running.keys().map(of).sum()
+        let mut sum = 0;
+        for &member in self.running.keys() {
+            let status = self.client([member]).status()?;
+            sum += status["stats"][counter].as_u64().ok_or("no such counter")?;
+        }
+        Ok(sum)
     }
 
     fn address(&self, member: u16) -> SocketAddr {

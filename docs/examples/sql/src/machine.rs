@@ -129,9 +129,9 @@ impl StateMachine for SqlMachine {
         } else {
             // ON CONFLICT ROLLBACK, RAISE(ROLLBACK) or the limit of steps has undone the earlier entries of the batch.
             // They are made again and committed, so that no entry runs more than twice.
-            mem::take(&mut self.uncommitted)
-                .into_iter()
-                .try_for_each(|change| self.make(change))?;
+            for change in mem::take(&mut self.uncommitted) {
+                self.make(change)?;
+            }
             self.commit(entry.index - 1)?;
         }
         Ok(answer)

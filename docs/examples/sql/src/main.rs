@@ -20,7 +20,9 @@ const USAGE: &str = "usage:
   oarlock-sql ADDRESS,... execute SQL... | query SQL | add URL | remove URL | backup FILE | compact | status";
 
 fn main() -> ExitCode {
-    let _ = log::set_logger(&Stderr).map(|()| log::set_max_level(log::LevelFilter::Info));
+    if log::set_logger(&Stderr).is_ok() {
+        log::set_max_level(log::LevelFilter::Info);
+    }
 
     let args: Vec<String> = env::args().skip(1).collect();
     let result = match &args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -69,10 +71,11 @@ fn options(dir: &str, flags: &[&str]) -> Result<Options, Failure> {
             .snapshot_catchup_bytes(128 << 20),
         syncs_each_entry: flags.remove("--sync-each-entry").map_or(Ok(false), str::parse)?,
     };
-    flags
-        .keys()
-        .next()
-        .map_or(Ok(options), |flag| Err(format!("unexpected {flag}\n{USAGE}").into()))
+
+    if let Some(flag) = flags.keys().next() {
+        return Err(format!("unexpected {flag}\n{USAGE}").into());
+    }
+    Ok(options)
 }
 
 fn call(members: &str, command: &[&str]) -> Result<(), Failure> {
@@ -81,7 +84,8 @@ fn call(members: &str, command: &[&str]) -> Result<(), Failure> {
 
     let result = match *command {
         ["execute", ref sql @ ..] => {
-            print(client.execute(Vec::from_iter(sql.iter().copied().map(Statement::from)))?)
+            let statements: Vec<_> = sql.iter().copied().map(Statement::from).collect();
+            print(client.execute(statements)?)
         }
         ["query", sql] => print(client.query(sql)?),
         ["add", url] => client.call(&Call::Add { peer_url: url.into() }).map(drop),
@@ -96,9 +100,10 @@ fn call(members: &str, command: &[&str]) -> Result<(), Failure> {
 }
 
 fn print(answer: Answer) -> Result<(), Failure> {
-    answer?
-        .iter()
-        .try_for_each(|rows| Ok(writeln!(io::stdout(), "{}", serde_json::to_string(rows)?)?))
+    for rows in answer? {
+        writeln!(io::stdout(), "{}", serde_json::to_string(&rows)?)?;
+    }
+    Ok(())
 }
 
 struct Stderr;
@@ -110,8 +115,8 @@ impl log::Log for Stderr {
 
     fn log(&self, line: &log::Record<'_>) {
         if self.enabled(line.metadata()) {
-            let _ =
-                io::stderr().write_all(format!("{} {}\n", line.level(), line.args()).as_bytes());
+            let text = format!("{} {}\n", line.level(), line.args());
+            let _ = io::stderr().write_all(text.as_bytes());
         }
     }
 

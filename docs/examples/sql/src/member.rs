@@ -33,8 +33,10 @@ pub struct Options {
 pub fn start(options: &Options) -> Result<Node, Failure> {
     // The log comes first: its lock keeps a second process away from the database.
     let log = WalOptions::new(options.files.log()).open_or_create()?;
-    let (is_new, mut machine) = (!is_initialised(&log)?, SqlMachine::open(&options.files)?);
+    let is_new = !is_initialised(&log)?;
+    let mut machine = SqlMachine::open(&options.files)?;
     drop(log);
+
     if is_new && machine.applied_index() > 0 {
         return Err("the database has data, and the log is gone: \
                     move the directory aside, remove this member, and start it again"
@@ -48,12 +50,13 @@ pub fn start(options: &Options) -> Result<Node, Failure> {
     if options.syncs_each_entry {
         machine.sync_each_entry()?;
     }
-    let (name, client_url) = (options.peer_url.clone(), format!("http://{}", options.listen));
+    let machine = Sessions::new(machine)?;
+
+    let name = options.peer_url.clone();
+    let client_url = format!("http://{}", options.listen);
     let setup = NodeSetup::new(options.files.log(), &options.peer_url)
         .config(options.config.clone())
         .builder(move |builder| builder.publish(&name, vec![client_url]));
-
-    let machine = Sessions::new(machine)?;
     Ok(match &options.backup {
         Some(path) => {
             let mut backup =

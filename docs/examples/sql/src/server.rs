@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
+use oarlock_raftnode::ReadError;
+use oarlock_raftnode::error::ChangeMembersError;
 use oarlock_raftnode::membership::{Change, Member};
 use oarlock_raftnode::sessions::{Request, SessionError};
-use oarlock_raftnode::{ChangeMembersError, ReadError};
 
 use crate::Failure;
 use crate::copy::{Files, View};
@@ -25,26 +26,23 @@ const COMPACT_TIMEOUT: Duration = Duration::from_secs(60);
 pub fn serve(listener: &TcpListener, node: &Node, files: Files) {
     let files = Arc::new(files); // each connection holds a clone, so the clones count the connections
     loop {
-        let accepted = listener.accept().and_then(|(stream, _)| {
-            if Arc::strong_count(&files) > MAX_CONNECTIONS {
-                return send(&stream, &Reply::Retry("too many connections".into()));
-            }
-            let handler = Handler {
-                node: node.clone(),
-                files: Arc::clone(&files),
-                reader: None,
-                backup: None,
-            };
-            thread::Builder::new()
-                .name("sql-client".into())
-                .spawn(move || handler.run(&stream))
-                .map(drop)
-        });
-        if let Err(error) = accepted {
+        if let Err(error) = accept(listener, node, &files) {
             log::warn!("cannot accept a client: {error}");
             thread::sleep(Duration::from_millis(100));
         }
     }
+}
+
+fn accept(listener: &TcpListener, node: &Node, files: &Arc<Files>) -> io::Result<()> {
+    let (stream, _) = listener.accept()?;
+    if Arc::strong_count(files) > MAX_CONNECTIONS {
+        return send(&stream, &Reply::Retry("too many connections".into()));
+    }
+
+    let handler =
+        Handler { node: node.clone(), files: Arc::clone(files), reader: None, backup: None };
+    thread::Builder::new().name("sql-client".into()).spawn(move || handler.run(&stream))?;
+    Ok(())
 }
 
 struct Handler {
@@ -126,14 +124,16 @@ fn add(node: &Node, peer_url: &str) -> Result<Reply, Failure> {
 
 fn remove(node: &Node, peer_url: &str) -> Result<Reply, Failure> {
     node.read_index().wait()?;
-    let (cluster, links) = (node.cluster(), node.status().links);
-    if let Some(member) = cluster.member_by_peer_url(peer_url) {
+    let cluster = node.cluster();
+    let Some(member) = cluster.member_by_peer_url(peer_url) else { return Ok(Reply::Done) };
+
+    let links = node.status().links;
+    cluster.ready_to_remove(member.id, |other| {
         let is_connected =
-            |id| links.iter().any(|link| link.id == id && link.connected_ms.is_some());
-        cluster
-            .ready_to_remove(member.id, |other| other.id == node.id() || is_connected(other.id))?;
-        node.change_members(Change::Remove(member.id)).wait()?;
-    }
+            links.iter().any(|link| link.id == other.id && link.connected_ms.is_some());
+        other.id == node.id() || is_connected
+    })?;
+    node.change_members(Change::Remove(member.id)).wait()?;
     Ok(Reply::Done)
 }
 

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use oarlock_raftnode::bootstrap::{Boot, boot_or_restart};
 use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::storage::{LogStore, SnapshotFiles};
 use oarlock_raftnode::transport::MemNetwork;
-use oarlock_raftnode::{Config, LogStore, NodeBuilder, SnapshotFiles};
+use oarlock_raftnode::{Config, NodeBuilder};
 use redb_log::Journal;
 
 use crate::disk::Disk;

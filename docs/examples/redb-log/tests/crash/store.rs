@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use oarlock_raftnode::encoding::encode_entry;
+use oarlock_raftnode::storage::encoding::encode_entry;
+use oarlock_raftnode::storage::{LogBatch, LogError, LogStore};
 use oarlock_raftnode::testing::{LogFixture, entries, entry, log_store, mark};
-use oarlock_raftnode::{LogBatch, LogError, LogStore};
 use redb::{ReadableDatabase, ReadableTableMetadata, TableDefinition};
 use redb_log::RedbLog;
 

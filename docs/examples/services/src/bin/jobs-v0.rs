@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::routing::{delete, post};
 use axum::{Json, Router, extract::Path};
 use oarlock_service::Service;
-use oarlock_services::{Answer, Answers, Caller, Lease, Leases, Refusal, Request, Terms};
+use oarlock_services::{Answer, Answers, Caller, Lease, Leases, Refusal, Reply, Request, Terms};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -89,17 +89,24 @@ struct NewJob {
     payload: String,
 }
 
+async fn submit(caller: Caller<JobQueue>, Json(NewJob { payload }): Json<NewJob>) -> Reply {
+    caller.propose(Command::Submit { payload }).await
+}
+
+async fn claim(caller: Caller<JobQueue>, Json(Terms { ttl_ms, wait_ms }): Json<Terms>) -> Reply {
+    let command = Command::Claim { ttl_ms };
+    caller.propose_when(command, wait_ms, |queue| !queue.jobs.waiting.is_empty()).await
+}
+
+async fn complete(caller: Caller<JobQueue>, Path(claim): Path<u64>) -> Reply {
+    caller.propose(Command::Complete { claim }).await
+}
+
 fn main() -> std::process::ExitCode {
-    type Client = Caller<JobQueue>;
-    let submit = async |caller: Client, Json(NewJob { payload })| {
-        caller.propose(Command::Submit { payload }).await
-    };
-    let claim = async |caller: Client, Json(Terms { ttl_ms, wait_ms })| {
-        let command = Command::Claim { ttl_ms };
-        caller.propose_when(command, wait_ms, |it| !it.jobs.waiting.is_empty()).await
-    };
-    let complete =
-        async |caller: Client, Path(claim)| caller.propose(Command::Complete { claim }).await;
-    let routes = Router::new().route("/jobs", post(submit)).route("/claims", post(claim));
-    oarlock_services::run(routes.route("/claims/{claim}", delete(complete)))
+    oarlock_services::run(
+        Router::new()
+            .route("/jobs", post(submit))
+            .route("/claims", post(claim))
+            .route("/claims/{claim}", delete(complete)),
+    )
 }

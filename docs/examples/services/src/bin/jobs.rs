@@ -130,6 +130,12 @@ impl Jobs {
     fn unclaimed(&self) -> usize {
         self.waiting.len() + self.by_priority.len()
     }
+
+    fn counts(&self) -> Value {
+        let waiting = self.unclaimed();
+        let claimed = self.claims.len();
+        json!({"waiting": waiting, "claimed": claimed, "completed": self.completed})
+    }
 }
 
 impl Leases for JobQueue {
@@ -161,7 +167,8 @@ async fn submit(
 }
 
 async fn claim(caller: Caller<JobQueue>, Json(Terms { ttl_ms, wait_ms }): Json<Terms>) -> Reply {
-    caller.propose_when(Command::Claim { ttl_ms }, wait_ms, |it| it.jobs.unclaimed() > 0).await
+    let command = Command::Claim { ttl_ms };
+    caller.propose_when(command, wait_ms, |queue| queue.jobs.unclaimed() > 0).await
 }
 
 async fn complete(caller: Caller<JobQueue>, Path(claim): Path<u64>) -> Reply {
@@ -169,11 +176,7 @@ async fn complete(caller: Caller<JobQueue>, Path(claim): Path<u64>) -> Reply {
 }
 
 async fn count(State(node): State<Node<JobQueue>>) -> Reply {
-    let count = |JobQueue { jobs, .. }: &JobQueue| {
-        let (waiting, claimed) = (jobs.unclaimed(), jobs.claims.len());
-        json!({"waiting": waiting, "claimed": claimed, "completed": jobs.completed})
-    };
-    Ok(Json(node.read(count).await?))
+    Ok(Json(node.read(|queue| queue.jobs.counts()).await?))
 }
 
 fn main() -> ExitCode {

@@ -78,7 +78,7 @@ impl Leases for Locks {
 
 async fn acquire(caller: Caller<Locks>, Path(name): Path<String>, terms: Json<Terms>) -> Reply {
     let command = Command::Acquire { name: name.clone(), ttl_ms: terms.ttl_ms };
-    caller.propose_when(command, terms.wait_ms, move |it| !it.held.contains_key(&name)).await
+    caller.propose_when(command, terms.wait_ms, move |locks| !locks.held.contains_key(&name)).await
 }
 
 async fn renew(

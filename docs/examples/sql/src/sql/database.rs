@@ -57,10 +57,11 @@ impl Database {
         }
 
         let mut used = Used::default();
-        let results = statements
-            .iter()
-            .map(|each| self.rules.enforce(|| self.run_one(each, &mut used)))
-            .collect::<Result<_, _>>()?;
+        let mut results = Vec::new();
+        for statement in statements {
+            results.push(self.rules.enforce(|| self.run_one(statement, &mut used))?);
+        }
+
         if self.violates_deferred_keys() {
             return Err(Fault::Statement("FOREIGN KEY constraint failed".into()));
         }
@@ -91,14 +92,17 @@ impl Database {
 
         let rows = rows?;
         let columns: Vec<_> = prepared.column_names().map(String::from).collect();
-        columns.iter().try_for_each(|name| used.add_to_answer(name.len()))?;
+        for name in &columns {
+            used.add_to_answer(name.len())?;
+        }
         Ok(Rows { columns, rows, changed: self.connection.total_changes() - before })
     }
 
     /// SQLite checks deferred foreign keys at the commit, which belongs to the whole batch and must not fail.
     #[allow(unsafe_code, reason = "rusqlite does not wrap sqlite3_db_status")]
     fn violates_deferred_keys(&self) -> bool {
-        let (mut now, mut highest) = (0, 0);
+        let mut now = 0;
+        let mut highest = 0;
         // SAFETY: the connection is open and used by this thread alone, and both pointers are valid during the call.
         unsafe {
             ffi::sqlite3_db_status(
@@ -137,15 +141,23 @@ fn read_rows(
     params: &[Value],
     used: &mut Used,
 ) -> Result<Vec<Vec<Value>>, Fault> {
-    let (mut cursor, mut rows) = (prepared.query(params_from_iter(params))?, Vec::new());
+    let mut cursor = prepared.query(params_from_iter(params))?;
+    let mut rows = Vec::new();
     while let Some(row) = cursor.next()? {
-        let values = (0..row.as_ref().column_count()).map(|column| {
-            let value = row.get_ref(column)?;
-            used.add_to_answer(value.as_bytes().map_or(0, <[u8]>::len))?;
-            Value::read(value)
-                .ok_or_else(|| Fault::refused("infinity or invalid UTF-8 in an answer"))
-        });
-        rows.push(values.collect::<Result<_, _>>()?);
+        rows.push(read_row(row, used)?);
     }
     Ok(rows)
+}
+
+fn read_row(row: &rusqlite::Row<'_>, used: &mut Used) -> Result<Vec<Value>, Fault> {
+    let mut values = Vec::new();
+    for column in 0..row.as_ref().column_count() {
+        let value = row.get_ref(column)?;
+        used.add_to_answer(value.as_bytes().map_or(0, <[u8]>::len))?;
+        let Some(value) = Value::read(value) else {
+            return Err(Fault::refused("infinity or invalid UTF-8 in an answer"));
+        };
+        values.push(value);
+    }
+    Ok(values)
 }

@@ -16,7 +16,8 @@ const DATE_FUNCTIONS: [&str; 7] =
 const CLOCK_WORDS: [&str; 5] = ["now", "subsec", "subsecond", "localtime", "utc"];
 
 pub(super) fn replace(connection: &Connection) -> Result<()> {
-    let (utf8, deterministic) = (FunctionFlags::SQLITE_UTF8, FunctionFlags::SQLITE_DETERMINISTIC);
+    let utf8 = FunctionFlags::SQLITE_UTF8;
+    let deterministic = FunctionFlags::SQLITE_DETERMINISTIC;
     let originals = Connection::open_in_memory()?;
     originals.set_limit(rusqlite::limits::Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)?;
 
@@ -43,14 +44,15 @@ pub(super) fn replace(connection: &Connection) -> Result<()> {
 
 /// Calls SQLite's date function, unless the call depends on the clock or the time zone.
 fn date(originals: &Connection, name: &str, call: &Context<'_>) -> Result<Value> {
-    let arguments = || (0..call.len()).map(|at| call.get_raw(at));
+    let arguments = (0..call.len()).map(|at| call.get_raw(at));
     let lacks_time = call.len() <= usize::from(name == "strftime");
-    if lacks_time || arguments().any(|value| value.as_bytes().is_ok_and(is_clock_word)) {
+    let names_clock = arguments.clone().any(|value| value.as_bytes().is_ok_and(is_clock_word));
+    if lacks_time || names_clock {
         return refuse(name);
     }
 
     let sql = format!("SELECT {name}({})", vec!["?"; call.len()].join(","));
-    originals.prepare_cached(&sql)?.query_row(params_from_iter(arguments()), |row| {
+    originals.prepare_cached(&sql)?.query_row(params_from_iter(arguments), |row| {
         Value::read(row.get_ref(0)?)
             .ok_or_else(|| Error::UserFunctionError("the format is not UTF-8".into()))
     })

@@ -18,15 +18,15 @@ const STEPS_PER_CHECK: u16 = 1000;
 /// Searches the text, because the authorizer is not told of every name: not of `REFERENCES x`, nor of `RENAME TO x`.
 pub(super) fn check_names(sql: &str, hidden: &[&str]) -> Result<(), Fault> {
     let sql = sql.to_ascii_lowercase();
-    match hidden.iter().find(|name| sql.contains(**name)) {
-        Some(name) => {
-            Err(Fault::refused(&format!("`{name}` is reserved; pass such text as a parameter")))
-        }
-        None if sql.contains('\0') => {
-            Err(Fault::refused("a NUL, at which SQLite would stop reading"))
-        }
-        None => Ok(()),
+    if let Some(name) = hidden.iter().find(|name| sql.contains(**name)) {
+        return Err(Fault::refused(&format!(
+            "`{name}` is reserved; pass such text as a parameter"
+        )));
     }
+    if sql.contains('\0') {
+        return Err(Fault::refused("a NUL, at which SQLite would stop reading"));
+    }
+    Ok(())
 }
 
 /// What the hooks have seen of a client's statement.
@@ -46,6 +46,10 @@ impl Seen {
             _ => self.refusal = self.refusal.or(objection(context)),
         }
         if self.refusal.is_some() { Authorization::Deny } else { Authorization::Allow }
+    }
+
+    fn is_runaway(&self) -> bool {
+        self.steps > 2 * MAX_STEPS && !self.alters_table
     }
 }
 
@@ -73,13 +77,15 @@ impl Rules {
         // This count includes loading the schema, which members do at different times. So it only stops a statement
         // that is far beyond the limit. The statement's own, exact count decides the answer.
         let seen = Arc::clone(&shared);
-        let is_runaway = move || {
-            seen.lock().as_mut().is_some_and(|seen| {
+        connection.progress_handler(
+            STEPS_PER_CHECK.into(),
+            Some(move || {
+                let mut seen = seen.lock();
+                let Some(seen) = seen.as_mut() else { return false };
                 seen.steps += u64::from(STEPS_PER_CHECK);
-                seen.steps > 2 * MAX_STEPS && !seen.alters_table
-            })
-        };
-        connection.progress_handler(STEPS_PER_CHECK.into(), Some(is_runaway))?;
+                seen.is_runaway()
+            }),
+        )?;
         Ok(Self(shared))
     }
 

@@ -21,23 +21,36 @@ pub fn with_callers<T>(
     callers: usize,
     work: impl FnOnce(&mut LocalCluster, &AtomicU64) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let (leader, writes, is_done) =
-        (cluster.leader()?, &AtomicU64::new(0), &AtomicBool::new(false));
+    let leader = cluster.leader()?;
+    let writes = &AtomicU64::new(0);
+    let is_done = &AtomicBool::new(false);
+
     thread::scope(|scope| {
-        let spawn = |mut client: Client| {
-            scope.spawn(move || -> Result<(), Failure> {
-                while !is_done.load(Relaxed) {
-                    write(&mut client)?;
-                    writes.fetch_add(1, Relaxed);
-                }
-                client.close();
-                Ok(())
-            })
-        };
-        let threads: Vec<_> = (0..callers).map(|_| spawn(cluster.client([leader]))).collect();
+        let mut threads = Vec::new();
+        for _ in 0..callers {
+            let client = cluster.client([leader]);
+            threads.push(scope.spawn(move || write_until(is_done, client, writes)));
+        }
+
         let result = work(cluster, writes);
+
         is_done.store(true, Relaxed);
-        threads.into_iter().try_for_each(|thread| thread.join().expect("a caller has panicked"))?;
+        for thread in threads {
+            thread.join().expect("a caller has panicked")?;
+        }
         result
     })
+}
+
+fn write_until(
+    is_done: &AtomicBool,
+    mut client: Client,
+    writes: &AtomicU64,
+) -> Result<(), Failure> {
+    while !is_done.load(Relaxed) {
+        write(&mut client)?;
+        writes.fetch_add(1, Relaxed);
+    }
+    client.close();
+    Ok(())
 }

@@ -86,10 +86,15 @@ fn compact(cluster: &mut LocalCluster) -> Result<(), Failure> {
 
     let mut client = cluster.client([cluster.leader()?]);
     for compacts in [false, true, false, true] {
-        let (before, heads, mut within) = (written(cluster)?, cluster.count("bare_heads")?, 0.0);
+        let written_at_first = written(cluster)?;
+        let heads_at_first = cluster.count("bare_heads")?;
+        let mut within = 0.0;
         for _ in 0..10 {
-            (0..100).try_for_each(|_| write(&mut client))?;
+            for _ in 0..100 {
+                write(&mut client)?;
+            }
             catch_up(cluster)?;
+
             let before = written(cluster)?;
             if compacts {
                 compact_all(cluster)?;
@@ -98,7 +103,8 @@ fn compact(cluster: &mut LocalCluster) -> Result<(), Failure> {
             within += written(cluster)? - before;
         }
 
-        let (total, heads) = (written(cluster)? - before, cluster.count("bare_heads")? - heads);
+        let total = written(cluster)? - written_at_first;
+        let heads = cluster.count("bare_heads")? - heads_at_first;
         println!(
             "compact: {heads} compactions on 3 members; {total:.2} MB, {within:.2} MB of it between the writes"
         );
@@ -108,7 +114,9 @@ fn compact(cluster: &mut LocalCluster) -> Result<(), Failure> {
 
 fn join(cluster: &mut LocalCluster, callers: usize) -> Result<(), Failure> {
     compact_all(cluster)?;
-    let (before, began) = (written(cluster)?, Instant::now());
+
+    let before = written(cluster)?;
+    let began = Instant::now();
     let (took, writes) = with_callers(cluster, callers, |cluster, writes| {
         cluster.join(3)?;
         cluster.client([3]).query("SELECT max(id) FROM items")??;
@@ -149,16 +157,20 @@ fn writes(cluster: &mut LocalCluster) -> Result<(), Failure> {
 fn rate(cluster: &mut LocalCluster, time: Duration) -> Result<f64, Failure> {
     with_callers(cluster, CALLERS, |_, writes| {
         sleep(SECOND / 2);
-        let (before, began) = (writes.load(Relaxed), Instant::now());
+        let before = writes.load(Relaxed);
+        let began = Instant::now();
         sleep(time);
         Ok((writes.load(Relaxed) - before) as f64 / began.elapsed().as_secs_f64())
     })
 }
 
 fn sync_time(cluster: &LocalCluster) -> Result<Duration, Failure> {
-    let (mut file, began) =
-        (fs::File::create(cluster.files(0).0.with_file_name("sync-probe"))?, Instant::now());
-    (0..200).try_for_each(|_| file.write_all(&[1; 4096]).and_then(|()| file.sync_all()))?;
+    let mut file = fs::File::create(cluster.files(0).0.with_file_name("sync-probe"))?;
+    let began = Instant::now();
+    for _ in 0..200 {
+        file.write_all(&[1; 4096])?;
+        file.sync_all()?;
+    }
     Ok(began.elapsed() / 200)
 }
 
