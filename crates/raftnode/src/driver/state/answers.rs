@@ -110,8 +110,8 @@ impl IncomingQuestions {
 
     /// Calls the owner in one job at a time, so that an owner that blocks holds one thread.
     pub(crate) fn start_hosted(&self, answerer: Answerer, runtime: Arc<dyn Runtime>) {
-        let hosted = Arc::new(HostedAnswerer { answerer, runtime, waiting: Mutex::new(None) });
-        self.0.lock().owner = Some(Arc::new(move |question| hosted.submit(question)));
+        let hosted = Arc::new(HostedAnswerer { answerer, waiting: Mutex::new(None) });
+        self.0.lock().owner = Some(Arc::new(move |question| hosted.submit(&*runtime, question)));
     }
 
     fn forget(&self, from: u64, id: QuestionId) {
@@ -130,14 +130,13 @@ impl IncomingQuestions {
 /// The owner of a hosted node, and the queue of its questions.
 struct HostedAnswerer {
     answerer: Answerer,
-    runtime: Arc<dyn Runtime>,
     /// The questions that the job has yet to take; `None` while there is no job.
     waiting: Mutex<Option<VecDeque<Question>>>,
 }
 
 impl HostedAnswerer {
     /// Queues a question, and starts the job unless it runs.
-    fn submit(self: &Arc<Self>, question: Question) {
+    fn submit(self: &Arc<Self>, runtime: &dyn Runtime, question: Question) {
         let mut waiting = self.waiting.lock();
         let has_job = waiting.is_some();
         waiting.get_or_insert_default().push_back(question);
@@ -147,7 +146,7 @@ impl HostedAnswerer {
         }
 
         let hosted = Arc::clone(self);
-        let spawned = self.runtime.spawn(JobKind::Question, Box::new(move || hosted.run()));
+        let spawned = runtime.spawn(JobKind::Question, Box::new(move || hosted.run()));
         if spawned.is_err() {
             let refused = self.waiting.lock().take();
             drop(refused); // without the lock, because each sends its refusal
