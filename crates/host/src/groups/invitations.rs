@@ -152,10 +152,10 @@ impl<M: Machines> Groups<M> {
     pub(super) fn yield_to_rival(self: &Arc<Self>, note: Note) {
         let group = note.group;
         self.in_job(group, move |claim| {
-if !claim.groups.started_node(group).is_ok_and(|node| is_losing_rival(&node, note)) {
-return;
-}
-if let Err(error) = claim.begin_removal() {
+            if !claim.groups.started_node(group).is_ok_and(|node| is_losing_rival(&node, note)) {
+                return;
+            }
+            if let Err(error) = claim.begin_removal() {
                 let host = claim.groups.engine.guard.host;
                 log::warn!("host {host} cannot remove group {group}, which serves under another id: {error:?}");
             }
