@@ -99,8 +99,7 @@ pub trait Vfs: std::fmt::Debug + Send + Sync + 'static {
 
     /// The names in a directory, in no particular order. Fails with `NotFound` if there is no such directory.
     ///
-    /// **Return each entry's `file_name()`, not its `path()`.** Otherwise a log looks missing, and
-    /// [`open_or_create`](crate::Options::open_or_create) writes a new one over it.
+    /// **Return each entry's `file_name()`, not its `path()`.** Otherwise a log does not open.
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>>;
 
     /// Makes the names in `dir` durable. This crate has no other way to do that.

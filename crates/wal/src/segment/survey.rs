@@ -1,6 +1,6 @@
 //! Opens the segments of a directory: checks names, headers, lengths and mark slots, but no frames.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -51,6 +51,14 @@ impl Listing {
                 listing.spares.push(name);
             } else if is_torn_copy(text) {
                 listing.torn.push(name);
+            } else if is_path_of_segment(&name) {
+                // The log would look missing, and a new one could be written over it (W18).
+                let advice =
+                    "`Vfs::list` has returned a path: let it return each entry's `file_name()`";
+                return Err(Error::io("list", dir)(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    advice,
+                )));
             } else if text != LOCK && text != "lost+found" && !text.ends_with(".id") {
                 listing.unknown.push(name);
             }
@@ -65,6 +73,11 @@ impl Listing {
 /// Whether `name` is the number of a segment, followed by `suffix`.
 fn has_segment_stem(name: &str, suffix: &str) -> bool {
     name.strip_suffix(suffix).and_then(SegmentId::from_stem).is_some()
+}
+
+fn is_path_of_segment(path: &OsStr) -> bool {
+    let name = Path::new(path).file_name().and_then(OsStr::to_str);
+    name.and_then(SegmentId::from_file_name).is_some()
 }
 
 fn is_torn_copy(name: &str) -> bool {

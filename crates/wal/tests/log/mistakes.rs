@@ -1,12 +1,16 @@
 //! The log in the hands of a hurried program: replaced entries, mixed tickets, and callbacks that block or panic.
 
 use std::cell::RefCell;
+use std::ffi::OsString;
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
 use std::time::Duration;
 
 use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
+use oarlock_wal::vfs::{Access, File, Lock, Vfs};
 use oarlock_wal::{Batch, Entry, Error, Observer, SnapshotMark, Wal};
 
 use crate::util::{DIR, append, full_segment, options, reopen, small_entries};
@@ -223,4 +227,53 @@ fn a_panic_of_the_file_system_poisons_the_log() {
             }
         }
     }
+}
+
+/// Lists paths instead of names.
+#[derive(Debug)]
+struct ListsPaths(SimDisk);
+
+impl Vfs for ListsPaths {
+    fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
+        Ok(self.0.list(dir)?.into_iter().map(|name| dir.join(name).into()).collect())
+    }
+
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.0.create_dir_all(dir)
+    }
+
+    fn create_new(&self, path: &Path) -> io::Result<Box<dyn File>> {
+        self.0.create_new(path)
+    }
+
+    fn open(&self, path: &Path, access: Access) -> io::Result<Box<dyn File>> {
+        self.0.open(path, access)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.0.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.0.remove(path)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.0.sync_dir(dir)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
+        self.0.lock(path)
+    }
+}
+
+#[test]
+fn a_log_is_not_created_again_if_the_file_system_lists_paths() {
+    let disk = SimDisk::new();
+    log_of_five(&disk, 1).sync().expect("syncs");
+
+    let opened = options(&disk).vfs(Arc::new(ListsPaths(disk.clone()))).open_or_create(DIR, b"");
+    let Err(Error::Io { source, .. }) = opened else { panic!("W18: {opened:?}") };
+    assert!(source.to_string().contains("`file_name()`"), "{source}");
+    assert_eq!(options(&disk).open(DIR).expect("opens").last_index(), 5);
 }
