@@ -186,7 +186,8 @@ impl Site {
         let recovered = boot(&mut self.log, &self.store, how).expect("it boots");
         let identity = recovered.identity();
         // Below library level 3 a snapshot keeps its content, so only the record decides whether it is restored.
-        let mut config = config().max_levels(Levels::new(2, 0)).snapshot_catchup_entries(0);
+        let config = config().max_levels(Levels::new(2, 0));
+        let mut config = config.snapshot_catchup_entries(0).restore_log_bytes(0);
         if self.database.disk.lock().is_paused {
             config = config.stop_timeout(Duration::from_millis(500));
         }
@@ -337,9 +338,16 @@ fn the_end_of_the_first_restore_leaves_the_record_of_a_later_one() {
     let network = MemNetwork::new(1);
     let (leader, join) = leader_with_learner(&network);
     let mut site = Site::default();
-    let node = site.start(&network, &join).expect("it starts");
-    site.rows_after_read(&node);
-    drop(node);
+    let mut how = &join;
+    // With entries to apply, the member would let the leader's snapshot wait (O17).
+    wait_for("a log that ends with its snapshot", || {
+        let node = site.start(&network, how).expect("it starts");
+        how = &Boot::Restart;
+        site.rows_after_read(&node);
+        let index = node.snapshot_now(PATIENCE).wait().expect("taken");
+        drop(node);
+        (site.log.state().ok()?.last_index == index).then_some(())
+    });
     for _ in 0..10 {
         leader.propose("row").wait().expect("applied");
     }
@@ -361,7 +369,7 @@ fn the_end_of_the_first_restore_leaves_the_record_of_a_later_one() {
 
     // The node stops during the later restore.
     let second = queue.recv().expect("the later snapshot");
-    node.status();
+    drop(node.status());
     node.shutdown();
     drop(second);
     drop((queue, node));
