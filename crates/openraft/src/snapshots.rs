@@ -44,7 +44,7 @@ const MAGIC: [u8; 8] = *b"OAROSNP\x01";
 /// ```
 pub trait SnapshotBytes: Sized + Send + 'static {
     /// The whole snapshot, from its first byte. **Rewind a file or a cursor first**: it stands at its end after you or
-    /// openraft have written it, and nothing notices that the result is empty.
+    /// openraft have written it, and an empty result gets only a warning.
     ///
     /// # Errors
     /// If it cannot be serialized. That stops the member.
@@ -153,6 +153,13 @@ impl Files {
         let meta = round_trip::<MessagePack, Meta>(meta, u64::MAX)?.bytes;
         blocking(move || {
             let data = data.into_bytes().map_err(Error::of_machine)?;
+            if data.is_empty() {
+                log::warn!(
+                    "a snapshot has no bytes, so it restores no state. If the state machine has data, let \
+                     `SnapshotBytes::into_bytes` rewind its file or cursor"
+                );
+            }
+
             files.write(next_index, &meta, &data).map_err(|error| files.failed(error))?;
             Data::from_bytes(data).map_err(Error::of_machine)
         })
@@ -280,4 +287,42 @@ fn split(mut content: Vec<u8>) -> Option<(Vec<u8>, Vec<u8>)> {
     let start = content.len() - data.len();
     content.drain(..start);
     Some((meta, content))
+}
+
+#[cfg(test)]
+mod tests {
+    use oarlock_wal::testing::SimDisk;
+
+    use super::*;
+
+    /// Counts the warnings about empty snapshots.
+    struct Counter(AtomicU64);
+
+    impl log::Log for Counter {
+        fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+            true
+        }
+
+        fn log(&self, record: &log::Record<'_>) {
+            if record.args().to_string().contains("rewind") {
+                self.0.fetch_add(1, SeqCst);
+            }
+        }
+
+        fn flush(&self) {}
+    }
+
+    #[tokio::test]
+    async fn only_an_empty_snapshot_gets_a_warning() -> Result<(), Error> {
+        static WARNINGS: Counter = Counter(AtomicU64::new(0));
+        log::set_logger(&WARNINGS).expect("no other test sets a logger");
+        log::set_max_level(log::LevelFilter::Warn);
+        let files = Files::new(Arc::new(SimDisk::new()), "/snap".into())?;
+
+        files.save(1, &1, vec![7]).await?;
+        assert_eq!(WARNINGS.0.load(SeqCst), 0);
+        files.save(2, &2, Vec::new()).await?;
+        assert_eq!(WARNINGS.0.load(SeqCst), 1);
+        Ok(())
+    }
 }

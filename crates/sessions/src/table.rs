@@ -29,7 +29,7 @@ pub type Record = ([u8; 16], Bytes);
 /// answer is durable exactly if its command is. A batch may consist of such changes alone: begin the transaction here
 /// if none is open. The table is part of what `snapshot` copies and `restore` replaces.
 pub trait SessionStore {
-    /// Adds a record, or replaces its value.
+    /// Adds a record, or replaces its value, which may be empty.
     ///
     /// **Do not commit here: after a crash, the stored answer would make the member skip a command that it has lost.**
     ///
@@ -45,7 +45,8 @@ pub trait SessionStore {
 
     /// All records, in any order. Called at the start, and after each restore.
     ///
-    /// **If a record is missing, also from a snapshot, this member refuses commands that the others apply.**
+    /// **Return every record with its latest value, also an empty one, and also after a restore.** Otherwise this
+    /// member applies a retry a second time, or refuses commands that the others apply.
     ///
     /// # Errors
     /// An error keeps the node from starting, or ends a running node.

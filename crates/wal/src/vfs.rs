@@ -52,10 +52,13 @@ pub use real::RealVfs;
 ///
 /// Errors are those of the operating system. Implementations handle `EINTR` and short transfers themselves. Return
 /// errors with their kinds, and do not unwrap them: a panic in the middle of a change poisons the log.
+///
+/// **A wrapper forwards every method, also those with a default.** With the defaults, a new file may replace an old
+/// one, and a change of the working directory splits the log.
 pub trait Vfs: std::fmt::Debug + Send + Sync + 'static {
     /// A path that names what `path` names now, wherever the process goes later. Logs and snapshot stores call this
-    /// once, when they are opened. The default returns `path`, which suits a file system without a working directory;
-    /// one that wraps another passes the call on.
+    /// once, when they are opened. The default returns `path`, which suits only a file system without a working
+    /// directory. One over `std::fs` returns `std::path::absolute(path)`, and a wrapper passes the call on.
     fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
         Ok(path.to_owned())
     }
@@ -111,6 +114,9 @@ pub trait Vfs: std::fmt::Debug + Send + Sync + 'static {
     /// Takes the exclusive lock on the file `path`, creates the file if missing, and writes this process's id into it
     /// in decimal. Fails with `WouldBlock` at once if any process, including this one, holds the lock. The lock ends
     /// when the returned value is dropped, or the process dies; the file stays.
+    ///
+    /// **Keep the locked file inside the returned value.** Without a real lock, a second opening of the log succeeds,
+    /// and the two overwrite each other's acknowledged entries.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>>;
 
     /// Whether the lock on `path` is held, for reports: the answer may be outdated when it arrives. Creates no file.
@@ -125,6 +131,9 @@ pub trait Vfs: std::fmt::Debug + Send + Sync + 'static {
 /// So open it for both, never in append mode, and use `std::os::unix::fs::FileExt` instead of `seek`.
 ///
 /// Threads that sync it need a common lock, under which they remember a failure: only one of them gets the error.
+///
+/// **A wrapper forwards every method, also those with a default.** The defaults do not notice a deleted or replaced
+/// file, so the log would acknowledge writes that no restart finds.
 pub trait File: std::fmt::Debug + Send + Sync {
     /// Writes all of `bytes` at `offset`, beyond the end if need be. After an error any part may have been written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;

@@ -49,7 +49,7 @@ const TERM: u64 = 1;
 /// [`Boot::New`](super::Boot::New) and [`Boot::Join`](super::Boot::Join) are refused ([`BootError::Unfinished`]).
 ///
 /// ```
-/// # use oarlock_raftnode::{MemSnapshots, MemStore, membership::Cluster};
+/// # use oarlock_raftnode::{membership::Cluster, storage::{MemSnapshots, MemStore}};
 /// use oarlock_raftnode::bootstrap::{Boot, boot, found_from_backup, is_initialised};
 /// # let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
 /// # let mut content = b"what the backup holds".to_vec();

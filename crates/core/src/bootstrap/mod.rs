@@ -510,7 +510,7 @@ pub fn is_initialised(store: &dyn LogStore) -> Result<bool, LogError> {
 /// [`BootError`]. Nothing was written, unless the log itself failed.
 ///
 /// ```
-/// # use oarlock_raftnode::{MemSnapshots, MemStore, bootstrap::{Boot, boot}, membership::Cluster};
+/// # use oarlock_raftnode::{bootstrap::{Boot, boot}, membership::Cluster, storage::{MemSnapshots, MemStore}};
 /// let mut log = MemStore::new();
 /// let cluster = Cluster::from_initial("token", &[("a", ["http://127.0.0.1:2380"])])?;
 /// let id = cluster.member_by_name("a").expect("listed").id;

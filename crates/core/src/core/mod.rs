@@ -110,8 +110,9 @@ mod status;
 ///
 /// ```
 /// use oarlock_raftnode::core::{ApplyStage, Core, Effects, Held};
-/// use oarlock_raftnode::{Config, LogBatch, LogError, LogStore, MemStore, Role, raft::eraftpb::EntryType};
-/// # use oarlock_raftnode::{MemSnapshots, bootstrap::{Boot, boot}, membership::Cluster};
+/// use oarlock_raftnode::storage::{LogBatch, LogError, LogStore, MemStore};
+/// use oarlock_raftnode::{Config, raft::eraftpb::EntryType, status::Role};
+/// # use oarlock_raftnode::{bootstrap::{Boot, boot}, membership::Cluster, storage::MemSnapshots};
 /// fn drive(core: &mut Core, log: &mut MemStore, held: &mut Held) -> Result<(), LogError> {
 ///     loop {
 ///         if let Some(stage) = core.poll_apply() {

@@ -21,7 +21,7 @@ const LOG_TARGET: &str = "oarlock_raftnode::observer";
 /// use std::sync::atomic::{AtomicU64, Ordering};
 /// use std::time::Duration;
 ///
-/// use oarlock_raftnode::{Observer, Stalled};
+/// use oarlock_raftnode::status::{Observer, Stalled};
 ///
 /// /// Given to [`NodeBuilder::observer`](oarlock_raftnode::NodeBuilder::observer) as an `Arc`.
 /// #[derive(Default)]

@@ -169,7 +169,7 @@ impl ObservedState {
 /// uses the subscription as a [`Stream`]. The events end with the node. A subscriber never delays the node.
 ///
 /// ```
-/// # use oarlock_raftnode::{NodeEvent, NodeHandle};
+/// # use oarlock_raftnode::{NodeHandle, status::NodeEvent};
 /// async fn follow(node: &NodeHandle<()>, start_scheduler: impl Fn(u64), stop_scheduler: impl Fn()) {
 ///     let mut events = node.subscribe();
 ///     while let Some(event) = events.recv().await {
