@@ -40,7 +40,7 @@ Without --only, it runs the workloads of docs/bench/{bench}.md, and writes that 
   --out DIR      where the page and its chart go (docs/bench)
   --render FILE  writes the page of an earlier run, which left its results in DIR/{bench}.tsv of --dir
   --program NAME=PATH
-                 a program that takes part in `bench server`: oarlock or etcd
+                 a program that takes part: oarlock or etcd in `bench server`, other in `bench raftnode`
   --list         names the workloads
 
 environment: OARLOCK_BENCH_NO_CHRT=1 stays at ordinary priority"

@@ -11,6 +11,7 @@ mod medium;
 mod memory;
 mod nodes;
 mod open;
+mod processes;
 mod service;
 mod stepped;
 mod tasks;

@@ -1,6 +1,6 @@
-//! Callers as openraft's benchmark has them: tasks on a tokio runtime of one thread, each with one write in flight.
+//! Callers that are tasks on a tokio runtime.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_bench_harness::turns::Turn;
@@ -21,7 +21,7 @@ pub(crate) fn runtime(name: &str, workers: usize) -> Result<Runtime> {
         .build()?)
 }
 
-/// The load of one turn.
+/// The load of one turn, as in openraft's benchmark: each caller has one write in flight.
 pub(crate) struct Tasks<'a> {
     pub(crate) runtime: &'a Runtime,
     pub(crate) callers: usize,
@@ -57,5 +57,38 @@ impl Tasks<'_> {
             Ok(begun.elapsed().as_nanos() as f64 / (callers * writes) as f64)
         });
         self.runtime.block_on(turn)?
+    }
+}
+
+/// The load of one turn in which writes arrive at random (a Poisson process), and wait for no other.
+pub(crate) struct Arrivals<'a> {
+    pub(crate) runtime: &'a Runtime,
+    pub(crate) per_second: u32,
+    pub(crate) writes: usize,
+    pub(crate) seed: u64,
+    pub(crate) data: Bytes,
+}
+
+impl Arrivals<'_> {
+    /// Returns the nanoseconds from each arrival to its answer. This thread keeps the time, because tokio's timers
+    /// count whole milliseconds.
+    pub(crate) fn run(&self, writer: &impl Writer) -> Result<Vec<f64>> {
+        let mut random = fastrand::Rng::with_seed(self.seed);
+        let mut next = Instant::now();
+        let mut writes = Vec::with_capacity(self.writes);
+        for _ in 0..self.writes {
+            let gap = -(1.0 - random.f64()).ln() / f64::from(self.per_second);
+            next += Duration::from_secs_f64(gap);
+            std::thread::sleep(next.saturating_duration_since(Instant::now()));
+
+            let arrived = next; // a contender that keeps this thread from running pays for that
+            let writer = writer.clone();
+            let data = self.data.clone();
+            writes.push(self.runtime.spawn(async move {
+                writer.write(&data).await?;
+                Result::<_>::Ok(arrived.elapsed().as_nanos() as f64)
+            }));
+        }
+        writes.into_iter().map(|write| self.runtime.block_on(write)?).collect()
     }
 }

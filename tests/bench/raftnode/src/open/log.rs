@@ -7,13 +7,12 @@ use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
-use oarlock_wal::{Batch, Maintainer, Options, Wal};
+use oarlock_wal::{Batch, Maintainer, Wal};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::{EntryPayload, LogState, RaftLogReader};
@@ -52,19 +51,18 @@ impl Held {
 type Write = (Vec<oarlock_wal::Entry>, IOFlushed<Types>);
 
 impl Log {
-    pub(super) fn new(dir: Option<PathBuf>) -> Result<Self> {
-        let mut log = Self { held: Arc::default(), writer: None };
-        if let Some(dir) = dir {
-            let wal = Options::new().create(dir, b"bench")?;
-            let maintainer = Maintainer::spawn(&wal)?;
-            let (writer, writes) = channel();
-            std::thread::Builder::new().name("openraft-writer".into()).spawn(move || {
-                write_all(&wal, &writes);
-                drop(maintainer);
-            })?;
-            log.writer = Some(writer);
-        }
-        Ok(log)
+    pub(super) fn in_memory() -> Self {
+        Self { held: Arc::default(), writer: None }
+    }
+
+    /// The `maintainer` ends with the log.
+    pub(super) fn synced(wal: Wal, maintainer: Option<Maintainer>) -> Result<Self> {
+        let (writer, writes) = channel();
+        std::thread::Builder::new().name("openraft-writer".into()).spawn(move || {
+            write_all(&wal, &writes);
+            drop(maintainer);
+        })?;
+        Ok(Self { held: Arc::default(), writer: Some(writer) })
     }
 }
 

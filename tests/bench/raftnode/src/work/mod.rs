@@ -4,6 +4,7 @@ mod alone;
 mod counts;
 mod lone;
 mod openraft;
+mod processes;
 mod slow;
 mod typed;
 
@@ -15,8 +16,14 @@ use oarlock_bench_harness::work::Work;
 pub const BENCH: Bench = Bench {
     name: "raftnode",
     title: "oarlock-raftnode beside openraft and bare raft-rs",
-    about: "A write has 128 B unless stated. All members and callers share one process and one disk.",
-    published: &[openraft::OVER_TCP, openraft::IN_MEMORY, lone::LONE, alone::ONE],
+    about: "A write has 128 B unless stated. All members and callers share one machine and one disk.",
+    published: &[
+        processes::OVER_TCP,
+        processes::AT_RANDOM,
+        openraft::IN_MEMORY,
+        lone::LONE,
+        alone::ONE,
+    ],
     others: OTHERS,
     chart: Some(Chart {
         work: "openraft-tcp",
@@ -26,18 +33,18 @@ pub const BENCH: Bench = Bench {
             ("oarlock-raftnode", "oarlock-raftnode"),
             ("with options", "oarlock-raftnode with options"),
         ],
-        others: &[
-            ("openraft, 1", "openraft, 1 thread"),
-            ("openraft, 2", "openraft, 2 threads"),
-            ("openraft, 16", "openraft, 16 threads"),
-        ],
+        others: &[("openraft", "openraft"), ("openraft, tuned", "openraft, tuned")],
     }),
-    real_time: true,
+    real_time: false,
     peer_version: |_| None,
-    child: counts::child,
+    child: |args| match args.child.as_deref() {
+        Some(crate::processes::TASK) => crate::processes::serve(&args.dir),
+        _ => counts::child(args),
+    },
 };
 
 const OTHERS: &[Work] = &[
+    processes::BUILDS,
     openraft::SYNCED,
     openraft::COSTS,
     counts::COUNTS,

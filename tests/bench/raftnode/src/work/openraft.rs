@@ -19,20 +19,9 @@ pub(super) const THEIRS: &str = "openraft";
 pub(super) const OURS: &str = "oarlock-raftnode";
 pub(super) const TUNED: &str = "with options";
 
-pub(super) const OVER_TCP: Work = Work {
-    name: "openraft-tcp",
-    title: "three members over TCP, synced, both on oarlock-wal",
-    notes: "A caller is a tokio task with one write in flight. Both logs have a writer thread that shares syncs, and \
-            neither side takes snapshots. openraft's appends have a minimal encoding without checksums, and each \
-            waits for its answer, as its network does by default. The options are `Config::shared_passes`, and \
-            `never_blocks` on the state machine. The ratio compares our defaults with the fastest of openraft's \
-            runtimes, which are named by their threads.",
-    run: |setting, report| compare(setting, report, OVER_TCP.name, Medium::Tcp),
-};
-
 pub(super) const SYNCED: Work = Work {
     name: "openraft-synced",
-    title: "as `openraft-tcp`, without sockets",
+    title: "three members in one process, synced, without sockets",
     notes: "Both networks are function calls, but only ours encodes and checks messages.",
     run: |setting, report| compare(setting, report, SYNCED.name, Medium::Synced),
 };
@@ -40,8 +29,9 @@ pub(super) const SYNCED: Work = Work {
 pub(super) const IN_MEMORY: Work = Work {
     name: "openraft-memory",
     title: "three members, all in memory, empty writes",
-    notes: "Set up as openraft's own benchmark. Both sides take snapshots at their defaults, and both logs run inline: \
-            ours declares `never_blocks`. The ratio is that of the column *with options*.",
+    notes: "Set up as openraft's own benchmark, in one process. Both sides take snapshots at their defaults, and both \
+            logs run inline: ours declares `never_blocks`. The ratio compares the column *with options* with the \
+            fastest of openraft's runtimes, which are named by their threads.",
     run: |setting, report| compare(setting, report, IN_MEMORY.name, Medium::Memory),
 };
 
