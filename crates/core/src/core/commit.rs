@@ -215,7 +215,7 @@ impl Core {
 impl Core {
     /// Whether progress depends on the report of this member's writes, apart from
     /// [`durable_index`](Self::durable_index). A leader's write commits nothing until a follower has acknowledged the
-    /// entries, so the report can wait for the followers' answers.
+    /// entries, so the report can wait for the followers' answers, unless group commit waits for it.
     #[must_use]
     pub fn awaits_own_write(&self) -> bool {
         let raft = &self.raw.raft;
@@ -224,6 +224,7 @@ impl Core {
             || self.pipeline.apply_cursor.limit.is_some()
             || raft.prs().iter().any(|(_, progress)| progress.matched > durable)
             || self.is_sole_voter()
+            || self.group_commit.is_timing_sync()
     }
 
     /// Whether committed entries cannot be applied before a write is reported.

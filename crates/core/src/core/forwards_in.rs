@@ -116,7 +116,7 @@ impl Core {
 
         self.proposals.remember(&queued.forward, None);
         self.proposals.has_bound = true;
-        if let Err(queued) = self.proposals.queue(queued) {
+        if let Err(queued) = self.proposals.queue(queued, self.room_for_held()) {
             self.refuse(&queued, ProposeError::Busy(Busy::Requests));
         }
     }

@@ -46,6 +46,8 @@ mod proposals;
 
 mod forwards_in;
 mod forwards_out;
+mod group_commit;
+pub use group_commit::Hold;
 mod proposal_outcome;
 mod proposal_positions;
 
@@ -187,6 +189,7 @@ pub struct Core {
     pipeline: pipeline::Pipeline,
     inflight: inflight::Inflight,
     proposals: proposals::Proposals,
+    group_commit: group_commit::GroupCommit,
     changes: members::PendingChanges,
     reads: reads::Reads,
     lease: lease::Lease,

@@ -77,6 +77,11 @@ impl Queued {
     pub(super) const fn free(forward: Forward) -> Self {
         Self { from: 0, bound: false, forward }
     }
+
+    /// Whether a caller of this node has proposed it for the state machine.
+    pub(super) fn is_own_command(&self) -> bool {
+        self.from == 0 && self.forward.is_command()
+    }
 }
 
 impl From<ProposalPosition> for Queued {
@@ -132,11 +137,11 @@ impl Proposals {
         self.seen_of(forward.kind).remember(forward.id, forward.term, reply);
     }
 
-    pub(super) fn queue(&mut self, queued: Queued) -> Result<(), Queued> {
+    pub(super) fn queue(&mut self, queued: Queued, room_for_held: usize) -> Result<(), Queued> {
         let (queue, max) = if queued.forward.kind.is_change() {
             (&mut self.changes, MAX_CHANGES)
         } else {
-            (&mut self.waiting, self.max_waiting)
+            (&mut self.waiting, self.max_waiting.saturating_add(room_for_held))
         };
         if queue.len() >= max {
             return Err(queued);
@@ -187,7 +192,7 @@ impl Core {
     }
 
     fn queue_own(&mut self, queued: Queued) {
-        if let Err(queued) = self.proposals.queue(queued) {
+        if let Err(queued) = self.proposals.queue(queued, self.room_for_held()) {
             self.refuse(&queued, ProposeError::Busy(Busy::Requests));
         }
     }
@@ -265,6 +270,10 @@ impl Core {
     /// Appends the waiting proposals if this node leads, else forwards them to the leader.
     pub(super) fn flush_proposals(&mut self) {
         self.refuse_without_space(); // a full disk refuses commands (O50)
+        if self.holds_proposals() {
+            return;
+        }
+
         let proposals = &self.proposals;
         if proposals.waiting.is_empty()
             && proposals.changes.is_empty()
@@ -330,7 +339,7 @@ impl Core {
 
     /// Appends the waiting proposals without waiting for earlier ones to be replicated. Waiting saves processor time
     /// only with delays of several milliseconds, which every write between distant members would pay.
-    fn append_waiting(&mut self) {
+    pub(super) fn append_waiting(&mut self) {
         while !self.proposals.waiting.is_empty() {
             if self.refuse_if_unable() || self.is_history_tentative() {
                 return; // a tentative history: M11
@@ -432,6 +441,8 @@ impl Core {
         }
 
         let term = raft.term;
+        let commands = batch.iter().filter(|queued| queued.is_own_command()).count();
+        self.group_commit.appended(commands, raft.raft_log.last_index(), self.lease.now);
         self.pace();
         for (index, Queued { from, bound, forward }) in (first..).zip(batch.drain(..)) {
             if from == 0 {

@@ -7,9 +7,9 @@ use oarlock_membership::Configuration;
 use raft::RawNode;
 
 use super::{
-    Core, activity, apply_stall, commit, disk_stall, full_disk, future_voter, inflight, lease,
-    members, pipeline, priority, proposals, reads, restoring, stuck_followers, support, ticks,
-    transfer,
+    Core, activity, apply_stall, commit, disk_stall, full_disk, future_voter, group_commit,
+    inflight, lease, members, pipeline, priority, proposals, reads, restoring, stuck_followers,
+    support, ticks, transfer,
 };
 use crate::bootstrap::Recovered;
 use crate::{Config, LogView, Role, StartError};
@@ -88,6 +88,7 @@ impl Core {
             ),
             inflight,
             proposals: proposals::Proposals::new(config),
+            group_commit: group_commit::GroupCommit::default(),
             changes: members::PendingChanges::default(),
             reads: reads::Reads::new(recovered.id, recovered.incarnation, config.election_ticks),
             lease: lease::Lease::new(config, recovered),

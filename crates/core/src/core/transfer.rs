@@ -91,6 +91,7 @@ impl Core {
     }
 
     pub(super) fn begin_transfer(&mut self, to: u64) {
+        self.end_hold(); // these commands came first, and a leader appends nothing during a transfer
         let raft = &self.raw.raft;
         self.lease.transfer_begins(raft.term);
         self.priorities.transfer_begins(to);

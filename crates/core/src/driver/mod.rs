@@ -16,7 +16,7 @@ pub mod stall;
 pub mod ticker;
 
 pub use crate::config::Settings;
-pub use crate::core::{Acknowledged, has_caught_up};
+pub use crate::core::{Acknowledged, Hold, has_caught_up};
 pub use crate::effects::entry_bytes;
 pub use crate::log_view::HistoryState;
 pub use crate::report::comparison::{COMPARISON_LEVEL, Fingerprints};

@@ -13,6 +13,7 @@ mod copies;
 mod fetch;
 mod forward_checks;
 mod forward_retries;
+mod group_commit;
 mod histories;
 mod inflight;
 mod leadership;

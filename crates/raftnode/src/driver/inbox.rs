@@ -8,7 +8,7 @@
 //! to deliver more of them together gains nothing.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,7 @@ use super::inbox::input::{Control, Data};
 use super::runtime::{OwnThreads, Runtime, Work};
 
 mod caller_runs;
+mod held;
 pub(super) mod input;
 pub(crate) use caller_runs::EventLoop;
 
@@ -45,6 +46,8 @@ pub(crate) struct Inbox {
     lowest_urgency: AtomicU8,
     /// Acknowledgements of this index do not wake the node; 0 for none. Reset under the lock when an iteration begins.
     late_ack: AtomicU64,
+    /// Whether the leader holds commands back. Only the thread that runs the loop uses it.
+    is_holding: AtomicBool,
     max_requests: usize,
     /// The event loop, if callers may run it.
     event_loop: OnceLock<Weak<dyn EventLoop>>,
@@ -57,6 +60,7 @@ pub(crate) struct Inbox {
 struct Queues {
     control: VecDeque<Control>,
     data: VecDeque<Data>,
+    held: held::HeldCommands,
     requests: usize,
     messages: usize,
     message_bytes: usize,
@@ -94,6 +98,24 @@ impl Queues {
 
     const fn refusal(&self) -> InboxError {
         if self.closed { InboxError::Closed } else { InboxError::Full }
+    }
+
+    const fn has_room_for_request(&self, max_requests: usize) -> bool {
+        !self.closed && self.requests < max_requests
+    }
+
+    /// Adds a caller's request. Returns whether the node has to wake for it.
+    fn request(&mut self, request: Data) -> bool {
+        let Some(request) = self.held.offer(request) else { return self.held.due() > 0 };
+        self.requests += 1;
+        self.data.push_back(request);
+        true
+    }
+
+    /// Removes all data, in order of arrival.
+    fn take_data(&mut self) -> VecDeque<Data> {
+        self.held.move_before(&mut self.data);
+        std::mem::take(&mut self.data)
     }
 
     /// Adds something from a peer, if there is room.
@@ -170,6 +192,7 @@ impl Inbox {
             queued: AtomicUsize::new(0),
             lowest_urgency: AtomicU8::new(Urgency::Routine as u8),
             late_ack: AtomicU64::new(0),
+            is_holding: AtomicBool::new(false),
             max_requests,
             event_loop: OnceLock::new(),
             takes_turns: host.is_some(),
@@ -216,15 +239,15 @@ impl Inbox {
     /// Adds something from a peer or a caller, if there is room.
     pub(crate) fn data(&self, data: Data) -> Result<(), InboxError> {
         let mut queues = self.queues.lock();
-        if !data.is_request() {
+        let wakes = if !data.is_request() {
             queues.message(data)?;
-        } else if queues.closed || queues.requests >= self.max_requests {
-            return Err(queues.refusal());
+            true
+        } else if queues.has_room_for_request(self.max_requests) {
+            queues.request(data)
         } else {
-            queues.requests += 1;
-            queues.data.push_back(data);
-        }
-        self.arrived_if(true, queues);
+            return Err(queues.refusal());
+        };
+        self.arrived_if(wakes, queues);
         Ok(())
     }
 
@@ -249,14 +272,15 @@ impl Inbox {
         requests: impl IntoIterator<Item = Data>,
     ) -> (Vec<Data>, InboxError) {
         let mut queues = self.queues.lock();
-        let free_slots = if queues.closed { 0 } else { self.max_requests - queues.requests };
         let mut requests = requests.into_iter();
-        let before = queues.data.len();
-        queues.data.extend(requests.by_ref().take(free_slots));
-        let taken = queues.data.len() - before;
-        queues.requests += taken;
+        let mut wakes = false;
+        while queues.has_room_for_request(self.max_requests)
+            && let Some(request) = requests.next()
+        {
+            wakes |= queues.request(request);
+        }
         let reason = queues.refusal();
-        self.arrived_if(taken > 0, queues);
+        self.arrived_if(wakes, queues);
         (requests.collect(), reason)
     }
 
@@ -292,6 +316,7 @@ impl Inbox {
         self.late_ack.store(0, Ordering::Relaxed);
         std::mem::swap(&mut queues.control, control);
         std::mem::swap(&mut queues.data, data);
+        queues.held.move_before(data);
         self.arrived_if(self.takes_turns && queues.keep_beyond_turn(data), queues);
         bursts.taken(data.iter().map(Data::callers).sum());
         self.runtime.now()
@@ -320,10 +345,12 @@ impl Inbox {
 
     /// Waits while items keep arriving every few microseconds, because items that are taken together share one message,
     /// one write and one sync. Returns after the first [`BURST_GAP`] without an arrival, and at once if no burst is
-    /// expected, or if only Raft messages and reports wait: their senders have batched them already.
+    /// expected, if group commit batches the commands, or if only Raft messages and reports wait: their senders have
+    /// batched them already.
     pub(crate) fn linger(&self, bursts: &Bursts) {
         let is_message = |data: &Data| matches!(data, Data::Message { .. });
-        if !bursts.expected() || self.queues.lock().data.iter().all(is_message) {
+        if !bursts.expected() || self.is_holding() || self.queues.lock().data.iter().all(is_message)
+        {
             return;
         }
         let mut queued = self.queued.load(Ordering::Relaxed);
@@ -347,7 +374,7 @@ impl Inbox {
     pub(crate) fn close(&self) -> VecDeque<Data> {
         let mut queues = self.queues.lock();
         queues.closed = true;
-        std::mem::take(&mut queues.data)
+        queues.take_data()
     }
 
     /// Whether the node is stopping.
@@ -361,7 +388,7 @@ impl Inbox {
             let mut queues = self.queues.lock();
             queues.closed = true;
             queues.is_discarding = true;
-            (std::mem::take(&mut queues.control), std::mem::take(&mut queues.data))
+            (std::mem::take(&mut queues.control), queues.take_data())
         };
         drop((control, data)); // outside the lock, because dropping resolvers wakes threads that wait
     }

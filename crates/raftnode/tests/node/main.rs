@@ -22,6 +22,7 @@ mod endings;
 mod examples;
 mod fetch;
 mod full_disk;
+mod group_commit;
 mod handoff;
 mod inflight;
 mod large_state;

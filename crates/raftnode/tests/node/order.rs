@@ -1,6 +1,5 @@
 //! The order of effects, as a log that records its calls sees it.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use oarlock_raftnode::bootstrap::Boot;
@@ -109,41 +108,6 @@ fn a_leader_with_a_stalled_disk_hands_over_while_its_heartbeats_go_on() {
     trace.shut(false);
     assert!(stuck.wait_timeout(PATIENCE).is_ok(), "it resolves");
     cluster.settle(2);
-}
-
-/// Callers that propose again one after the other share one sync, instead of the first getting its own. On a busy
-/// machine that does not happen every time. Once is enough to show that the writer thread waits; its unit tests cover
-/// the timing.
-#[test]
-fn those_who_come_back_share_a_sync() {
-    const CALLERS: u32 = 3;
-    let mut cluster = TestCluster::new(1, config().write_mode(WriteMode::Pipelined));
-    let id = cluster.leader();
-    let trace = record(&mut cluster, id);
-    cluster.leader();
-    trace.slow(Duration::from_millis(160)); // so the writer waits for its longest time
-    trace.events.lock().clear();
-    let stop = AtomicBool::new(false);
-    let whole_group = || {
-        let events = trace.events.lock();
-        let mut groups = events.split(|event| event == "sync");
-        groups.any(|group| group.len() == CALLERS as usize).then_some(())
-    };
-    std::thread::scope(|scope| {
-        for caller in 0..CALLERS {
-            let (handle, stop) = (cluster.handle(id), &stop);
-            scope.spawn(move || {
-                let began = Instant::now();
-                while !stop.load(Ordering::Relaxed) && began.elapsed() < PATIENCE {
-                    // The callers are so far apart that a writer that did not wait would sync the first alone.
-                    std::thread::sleep(caller * Duration::from_millis(1));
-                    handle.propose("x").wait().expect("applied");
-                }
-            });
-        }
-        wait_for("all callers to share a sync", whole_group);
-        stop.store(true, Ordering::Relaxed);
-    });
 }
 
 /// O29, O14: a disk that never answers holds up neither a request beyond its deadline nor a stop beyond its bound.

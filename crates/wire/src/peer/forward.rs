@@ -10,6 +10,7 @@ use raft::eraftpb::EntryType;
 
 use super::WireError;
 use super::message::expect_payloads;
+use crate::proposal::header::APPLICATION;
 
 /// A proposal that the leader is asked to append.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +24,15 @@ pub struct Forward {
     /// The term of the leader that is asked. A leader of another term refuses it. So when an entry of a later term is
     /// committed, the outcome of this proposal is certain. 0 until it is forwarded.
     pub term: u64,
+}
+
+impl Forward {
+    /// Whether it holds a command for the state machine. Reads only its kind.
+    #[inline]
+    #[must_use]
+    pub fn is_command(&self) -> bool {
+        self.kind == ForwardKind::Normal && self.data.first() == Some(&APPLICATION)
+    }
 }
 
 /// The kinds of entries that may be forwarded.

@@ -158,8 +158,7 @@ mod tests {
         let (mut writer, mut jobs) = HostedWriter::new(Box::new(log), shared);
         let ack = Some(Ack::new(Message { to: 2, index: 70, ..blank_response() }));
         let persist = Default::default();
-        jobs.submit(WriteJob::Write { persist, awaited: true, urgency: Urgency::OwnWrite, ack })
-            .expect("queued");
+        jobs.submit(WriteJob::Write { persist, urgency: Urgency::OwnWrite, ack }).expect("queued");
         writer.write();
         assert_eq!(*spy.1.lock(), [], "it acknowledged before the sync");
         writer.sync();

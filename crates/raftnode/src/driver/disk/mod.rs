@@ -2,7 +2,6 @@
 
 pub(super) mod ack;
 mod descriptors;
-mod group_commit;
 pub(super) mod hosted;
 pub(super) mod reader;
 pub(super) mod writer;

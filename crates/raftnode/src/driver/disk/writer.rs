@@ -23,7 +23,6 @@ use parking_lot::Mutex;
 use raft::eraftpb::{Entry, HardState};
 
 use super::ack::Ack;
-use super::group_commit::GroupCommit;
 use crate::driver::inbox::Urgency;
 use crate::driver::inbox::input::Control;
 use crate::driver::state::NodeState;
@@ -53,9 +52,8 @@ impl From<Persist> for Stage {
 
 #[derive(Debug)]
 pub(crate) enum WriteJob {
-    /// A persist stage of the core. It is `awaited` if other members wait for it, and not only this member's callers.
-    /// Its report has this `urgency`, and `ack` is sent once the stage is durable.
-    Write { persist: Stage, awaited: bool, urgency: Urgency, ack: Option<Ack> },
+    /// A persist stage of the core. Its report has this `urgency`, and `ack` is sent once the stage is durable.
+    Write { persist: Stage, urgency: Urgency, ack: Option<Ack> },
     /// Marks a snapshot of this node's own state in the log. What it covers may be released once the mark is durable
     /// (O6).
     Mark { mark: Box<SnapshotMark>, announcement: Bytes },
@@ -378,6 +376,10 @@ impl WriterHandle {
         matches!(self, Self::Inline(writer) if writer.is_alone)
     }
 
+    pub(crate) const fn has_thread(&self) -> bool {
+        matches!(self, Self::Thread { .. })
+    }
+
     /// Makes sure that the node's loop never waits for a disk from now on (O12).
     pub(crate) fn make_way_for_peers(&mut self) -> std::io::Result<()> {
         match self {
@@ -450,110 +452,30 @@ pub(super) fn close(writer: Writer) {
     }
 }
 
-/// The jobs that the thread takes together, up to the next sync.
-#[derive(Debug, Default)]
-struct WriteGroup {
-    jobs: Vec<WriteJob>,
-    /// Entries for which only this member's own callers wait. These callers will propose again when they are answered.
-    own: usize,
-    bytes: u64,
-    /// Whether it needs a sync.
-    syncs: bool,
-    /// Whether something in the group must not be delayed for more entries.
-    urgent: bool,
-    /// The highest urgency of its reports.
-    reports: Urgency,
-}
-
-impl WriteGroup {
-    fn add(&mut self, job: WriteJob) {
-        self.reports = self.reports.max(job.urgency());
-        self.bytes += job.bytes();
-        match &job {
-            WriteJob::Write { persist, awaited, .. } => {
-                self.syncs |= persist.must_sync;
-                if *awaited || persist.must_sync && persist.entries.is_empty() {
-                    self.urgent = true;
-                } else {
-                    self.own += persist.entries.len();
-                }
-            }
-            WriteJob::Promised(_) | WriteJob::RestoreEnded(_) => {}
-            WriteJob::Mark { .. }
-            | WriteJob::Verdict(_)
-            | WriteJob::Incarnation(_)
-            | WriteJob::Release(_)
-            | WriteJob::Barrier(_) => {
-                self.syncs |= matches!(job, WriteJob::Mark { .. });
-                self.urgent = true;
-            }
-        }
-        self.jobs.push(job);
+/// Waits for a job, and returns it with those that are queued behind it, up to the limit for one sync. Returns `None`
+/// when the queue is closed.
+fn next_group(queue: &Receiver<WriteJob>) -> Option<Vec<WriteJob>> {
+    let first = queue.recv().ok()?;
+    let mut bytes = first.bytes();
+    let mut jobs = vec![first];
+    while bytes < MAX_GROUP
+        && let Ok(job) = queue.try_recv()
+    {
+        bytes += job.bytes();
+        jobs.push(job);
     }
-
-    /// Adds what is queued, up to the limit.
-    fn fill(&mut self, queue: &Receiver<WriteJob>) {
-        while self.bytes < MAX_GROUP
-            && let Ok(job) = queue.try_recv()
-        {
-            self.add(job);
-        }
-    }
-
-    /// Waits for something to do; returns false when the queue is closed.
-    fn wait(&mut self, queue: &Receiver<WriteJob>) -> bool {
-        if self.jobs.is_empty() {
-            let Ok(job) = queue.recv() else { return false };
-            self.add(job);
-        }
-        self.fill(queue);
-        true
-    }
-
-    /// Waits for the callers that are expected to propose again: see [`GroupCommit`].
-    fn await_batch(
-        &mut self,
-        queue: &Receiver<WriteJob>,
-        group_commit: &mut GroupCommit,
-        ended: Instant,
-    ) {
-        while !self.goes_now()
-            && let Some(wait) = group_commit.wait(self.own, ended.elapsed())
-        {
-            match queue.recv_timeout(wait) {
-                Ok(job) => self.add(job),
-                Err(RecvTimeoutError::Timeout) => group_commit.note_timeout(),
-                Err(RecvTimeoutError::Disconnected) => break,
-            }
-            self.fill(queue);
-        }
-    }
-
-    /// Whether the group is written at once, without waiting for more entries.
-    fn goes_now(&self) -> bool {
-        self.urgent || !self.syncs || self.bytes >= MAX_GROUP
-    }
+    Some(jobs)
 }
 
 fn serve(mut writer: Writer, queue: &Receiver<WriteJob>) {
     let shared = Arc::clone(&writer.shared);
     let failed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        let (mut group, mut group_commit) = (WriteGroup::default(), GroupCommit::default());
-        let mut ended = Instant::now();
-        while group.wait(queue) {
-            group.await_batch(queue, &mut group_commit, ended);
-            let WriteGroup { jobs, own, syncs, reports: urgency, .. } = std::mem::take(&mut group);
-            let began = Instant::now();
+        while let Some(jobs) = next_group(queue) {
+            let urgency = jobs.iter().map(WriteJob::urgency).max().unwrap_or_default();
             let reports = match writer.run(jobs) {
                 Ok(reports) => reports,
                 Err(error) => return shared.inbox.control(Control::WriteFailed(error)),
             };
-            if syncs {
-                ended = Instant::now();
-                // These jobs arrived during the sync, before the callers that it answers can propose again.
-                group.fill(queue);
-                group_commit.ended(own, group.own, ended - began);
-            }
             if urgency > Urgency::Routine && shared.inbox.wakes_for(urgency) {
                 shared.inbox.with_caller_runs(|_| reports.deliver(&shared, urgency));
             } else {
@@ -615,71 +537,5 @@ mod tests {
             writer.run([WriteJob::Incarnation(incarnation)]).expect("O50");
         }
         assert!(disk.trace().iter().any(|event| matches!(event, Event::Failed { .. })));
-    }
-
-    fn write(count: u64, awaited: bool) -> WriteJob {
-        let entries = (1..=count).map(|index| (1, index)).collect::<Vec<_>>();
-        let persist =
-            Stage { entries: self::entries(&entries), must_sync: true, ..Stage::default() };
-        WriteJob::Write { persist, awaited, urgency: Urgency::Prompt, ack: None }
-    }
-
-    fn group(jobs: Vec<WriteJob>) -> WriteGroup {
-        let mut group = WriteGroup::default();
-        for job in jobs {
-            group.add(job);
-        }
-        group
-    }
-
-    /// Callers that propose again one after the other get into the same group, so the first one does not need a sync of
-    /// its own.
-    #[test]
-    fn those_who_come_back_are_waited_for() {
-        let mut group_commit = GroupCommit::default();
-        for _ in 0..3 {
-            group_commit.ended(2, 0, Duration::from_millis(160));
-        }
-        let (jobs, queue) = channel();
-        let mut group = WriteGroup::default();
-        jobs.send(write(1, false)).expect("somebody listens");
-        assert!(group.wait(&queue));
-        assert_eq!(group.own, 1, "the first is there");
-        jobs.send(write(1, false)).expect("somebody listens"); // while it waits, as far as the group can tell
-        let ended = Instant::now() + Duration::from_secs(3600); // however long this thread takes, it is not too late
-        group.await_batch(&queue, &mut group_commit, ended);
-        assert_eq!(group.own, 2, "one of them is left behind");
-        assert!(queue.try_recv().is_err());
-    }
-
-    /// Group commit delays a sync only for entries that a follower already holds.
-    #[test]
-    fn what_others_wait_for_is_not_kept_waiting() {
-        let own = group(vec![write(1, false), write(2, false)]);
-        assert_eq!((own.goes_now(), own.own), (false, 3));
-        assert!(group(vec![write(1, false), write(2, true)]).goes_now(), "a follower's entries");
-        assert!(group(vec![write(0, false)]).goes_now(), "a vote");
-        assert!(group(vec![write(1, false), WriteJob::Release(1)]).goes_now());
-        assert!(group(vec![write(1, false), WriteJob::Barrier(channel().0)]).goes_now(), "a stop");
-        let (mark, announcement) = (Box::default(), Bytes::new());
-        assert!(group(vec![write(1, false), WriteJob::Mark { mark, announcement }]).goes_now());
-        assert_eq!(
-            group(vec![write(1, true)]).own,
-            0,
-            "they do not come back when they are synced"
-        );
-    }
-
-    /// A write of only a commit index needs no sync. It is not delayed by itself, and does not end the delay of other
-    /// entries.
-    #[test]
-    fn a_commit_index_waits_with_entries_and_not_alone() {
-        let commit = || {
-            let hard_state = Some(HardState::default());
-            let persist = Stage { hard_state, ..Stage::default() };
-            WriteJob::Write { persist, awaited: false, urgency: Urgency::Prompt, ack: None }
-        };
-        assert!(group(vec![commit()]).goes_now());
-        assert!(!group(vec![commit(), write(1, false), commit()]).goes_now());
     }
 }

@@ -27,8 +27,9 @@ pub(crate) trait EventLoop: Send + Sync {
 }
 
 impl Queues {
+    /// The number of items that need an iteration.
     fn len(&self) -> usize {
-        self.control.len() + self.data.len()
+        self.control.len() + self.data.len() + self.held.due()
     }
 
     fn entries(&self) -> usize {
@@ -92,7 +93,8 @@ impl CallerGuard<'_> {
         for _ in 0..MAX_ITERATIONS {
             let queues = self.inbox.queues.lock();
             if queues.parked_until.is_none()
-                || !(1..=MAX_ITEMS).contains(&queues.len())
+                || queues.len() == 0
+                || queues.control.len() + queues.data.len() + queues.held.len() > MAX_ITEMS
                 || queues.entries() > MAX_ENTRIES
             {
                 return;

@@ -1,6 +1,5 @@
 //! Handles requests of callers, and messages of peers.
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use oarlock_core::driver::handshake;
@@ -15,14 +14,10 @@ use crate::driver::requests::proposal::Proposal;
 use crate::waiter::Resolver;
 
 impl Node {
-    pub(super) fn on_data(&mut self, data: &mut VecDeque<Data>) {
-        if data.is_empty() {
-            return;
-        }
-
+    pub(super) fn on_data(&mut self, data: impl Iterator<Item = Data>) {
         let now = self.now;
         let mut proposed = 0;
-        for data in data.drain(..) {
+        for data in data {
             match data {
                 Data::Propose { proposal, deadline } => {
                     proposed += 1;

@@ -69,11 +69,16 @@ impl Node {
         let Arrivals { control, data, bursts } = arrivals;
         self.now = self.shared.inbox.take(bursts, control, data);
         self.core.set_time(self.now.saturating_duration_since(self.started));
+        if self.shared.inbox.is_holding() {
+            // Held commands have arrived before a stop or a transfer, which would keep them from being appended.
+            let held = data.iter().take_while(|data| matches!(data, Data::Propose { .. })).count();
+            self.on_data(data.drain(..held));
+        }
         for control in control.drain(..) {
             self.on_control(control)?;
         }
         self.compact_if_disk_full();
-        self.on_data(data);
+        self.on_data(data.drain(..));
         self.on_time(self.now);
         self.poll()
     }

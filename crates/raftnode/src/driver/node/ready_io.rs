@@ -22,8 +22,6 @@ const STAGE_BYTES: u64 = 256;
 
 /// How the writer thread treats a persist stage.
 pub(crate) struct WriteHint {
-    /// Whether another member waits for it.
-    awaited: bool,
     urgency: Urgency,
     /// The memory that the stage holds beside its entries, in bytes.
     overhead: u64,
@@ -35,6 +33,8 @@ impl Node {
     pub(super) fn poll(&mut self) -> Result<(), NodeError> {
         let backpressure = self.backpressure();
         self.core.set_pressure(backpressure);
+        // A host shares its syncs among groups, and a sole member's loop takes no proposals while it syncs.
+        self.core.set_group_commit(self.threads.writer.has_thread() && !self.ending.is_due());
         if self.core.could_begin_history() && !self.ticker.is_inert() {
             self.raise_levels(); // before the first proposal (M11)
         }
@@ -82,8 +82,6 @@ impl Driver for Node {
         let held = &effects.after_persist.messages;
         let leads = self.core.vitals().role == Role::Leader;
         WriteHint {
-            // No other member waits for a leader's own write, because the followers already have the entries (O4).
-            awaited: !leads || !held.is_empty(),
             urgency: wakeups::urgency_of_write(effects, leads),
             overhead: STAGE_BYTES * (1 + held.len() as u64),
             ack: None,
@@ -163,7 +161,7 @@ impl Driver for Node {
     }
 
     fn write(&mut self, persist: Persist, hint: WriteHint) -> Result<(), NodeError> {
-        let WriteHint { awaited, urgency, overhead, ack } = hint;
+        let WriteHint { urgency, overhead, ack } = hint;
         self.compaction.compactor.appended(&persist);
         if !persist.entries.is_empty() {
             self.measure_disks(self.now);
@@ -172,7 +170,7 @@ impl Driver for Node {
         let number = persist.number;
         let persist = Stage::from(persist);
         self.backlog.add_write(number, self.now, persist.bytes + overhead);
-        self.submit(WriteJob::Write { persist, awaited, urgency, ack })
+        self.submit(WriteJob::Write { persist, urgency, ack })
     }
 
     fn write_and_acknowledge(

@@ -4,7 +4,7 @@
 //!
 //! - the report that entries are applied or a commit index is written, unless a read, a wait or a message needs it
 //!   (`vitals` and `status` show the applied index at once);
-//! - the report of a leader's own write, while no follower has acknowledged more;
+//! - the report of a leader's own write, while no follower has acknowledged more and group commit does not need it;
 //! - the report of a follower's write that its writer has acknowledged, while the entries are not committed;
 //! - on a leader, an acknowledgement of the last entry once that is committed, if no other work waits for it.
 
@@ -16,9 +16,10 @@ use super::Node;
 use crate::driver::inbox::Urgency;
 
 impl Node {
-    /// Tells the inbox which reports and acknowledgements this node waits for.
+    /// Tells the inbox which commands, reports and acknowledgements this node waits for.
     pub(super) fn set_wake_conditions(&self) {
         let inbox = &self.shared.inbox;
+        inbox.hold_commands(self.core.hold(), self.started);
         if !self.can_defer_routine() {
             return inbox.wake_from(Urgency::Routine);
         }

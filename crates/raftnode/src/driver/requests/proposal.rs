@@ -47,6 +47,15 @@ impl Proposal {
         }
     }
 
+    /// Whether it is application data, and not a request about members.
+    pub(crate) fn is_command(&self) -> bool {
+        match self {
+            Self::Bare { .. } | Self::InTerm(_) => true,
+            Self::Framed(forward) => forward.is_command(),
+            Self::AtLevel(..) => false,
+        }
+    }
+
     /// The length of the data in bytes.
     pub(crate) const fn len(&self) -> usize {
         match self {
