@@ -84,6 +84,7 @@ impl Queues {
             bytes >= TURN_BYTES
         };
         let Some(last) = taken.iter().position(ends_turn) else { return false };
+
         self.data = taken.split_off(last + 1);
         for data in &self.data {
             if data.is_request() {
@@ -260,6 +261,7 @@ impl Inbox {
         for data in messages {
             refused += u64::from(queues.message(data).is_err());
         }
+
         let late = self.late_ack.load(Ordering::Relaxed);
         let is_news = |data: &Data| late == 0 || data.acknowledged() != Some(late);
         self.arrived_if(queues.data.range(before..).any(is_news), queues);
@@ -314,6 +316,7 @@ impl Inbox {
         queues.message_bytes = 0;
         self.queued.store(0, Ordering::Relaxed);
         self.late_ack.store(0, Ordering::Relaxed);
+
         std::mem::swap(&mut queues.control, control);
         std::mem::swap(&mut queues.data, data);
         queues.held.move_before(data);

@@ -164,15 +164,18 @@ impl Writer {
         let mut merged = MergedWrites::default();
         let mut must_sync = false;
         let mut after_sync = Vec::new();
+
         for job in jobs {
             match job {
                 WriteJob::Write { persist, ack, .. } => {
                     reports.ack = ack.or(reports.ack.take());
                     must_sync |= persist.must_sync;
                     reports.persisted = Some(persist.number);
+
                     if let Some(index) = persist.install.as_ref().map(|mark| mark.index) {
                         // What was merged so far has to precede the install in the log.
                         self.append(std::mem::take(&mut merged))?;
+
                         // The snapshot goes into one batch with its term and commit index. Otherwise a crash between
                         // the two would leave the hard state behind the snapshot, and the log would not boot.
                         merged.install = persist.install;
@@ -180,6 +183,7 @@ impl Writer {
                         fail_point!("raftBeforeSaveSnap", self.shared.id, Err(injected()));
                         self.append(std::mem::take(&mut merged))?;
                         fail_point!("raftAfterSaveSnap", self.shared.id, Err(injected()));
+
                         // The restore waits for this stage's sync. Any state machine may have durable data (O57).
                         self.retry(|store| begin_restore(store, index))?;
                     } else {
@@ -208,6 +212,7 @@ impl Writer {
                 }
             }
         }
+
         fail_point!("raftBeforeSave", self.shared.id, Err(injected()));
         self.append(merged)?;
         Ok(Unsynced { began, must_sync, reports, after_sync })
@@ -220,6 +225,7 @@ impl Writer {
             fail_point!("raftBeforeSync", self.shared.id, Err(injected()));
             self.store.sync()?; // an error poisons the log for good, and ends the node (O13)
             self.shared.counters.syncs.add(1);
+
             let took = self.shared.now().saturating_duration_since(began);
             #[cfg(feature = "metrics")]
             if let Some(histograms) = self.shared.histograms.get() {
@@ -227,10 +233,12 @@ impl Writer {
             }
             self.shared.observer.log_synced(took);
         }
+
         fail_point!("raftAfterSave", self.shared.id, Err(injected()));
         if let Some(ack) = &reports.ack {
             ack.note_durable(&self.shared);
         }
+
         for job in after_sync {
             match job {
                 WriteJob::Release(before) => {
@@ -247,6 +255,7 @@ impl Writer {
                 | WriteJob::RestoreEnded(_) => {}
             }
         }
+
         self.shared.log_bytes.store(self.store.size(), Ordering::Relaxed);
         Ok(reports)
     }
@@ -400,6 +409,7 @@ impl WriterHandle {
             return Ok(());
         }
         let Self::Inline(mut writer) = std::mem::replace(self, Self::Gone) else { return Ok(()) };
+
         let (jobs, queue) = channel();
         let (finished, done) = channel();
         writer.stop_being_alone();
@@ -484,6 +494,7 @@ fn serve(mut writer: Writer, queue: &Receiver<WriteJob>) {
         }
         close(writer);
     }));
+
     if let Err(panic) = failed {
         shared.inbox.control(Control::Failed(crate::driver::panicked("oarlock-writer", &*panic)));
     }

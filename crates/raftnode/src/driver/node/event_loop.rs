@@ -47,6 +47,7 @@ impl Node {
         if shared.config.shared_passes {
             shared.inbox.enable_caller_runs(Arc::downgrade(&state) as Weak<dyn EventLoop>);
         }
+
         let mut state = state.lock();
         let mut wake = state.guarded(|node, _| node.poll());
         while let Some(until) = wake {
@@ -59,6 +60,7 @@ impl Node {
             inbox.linger(&state.arrivals.bursts);
             wake = state.guarded(Self::iterate);
         }
+
         let (Some(node), Some(end)) = (state.node.take(), state.end.clone()) else { return };
         drop(state);
         guard_stop(&shared, &*waiters, || node.finish(end));
@@ -69,6 +71,7 @@ impl Node {
         let Arrivals { control, data, bursts } = arrivals;
         self.now = self.shared.inbox.take(bursts, control, data);
         self.core.set_time(self.now.saturating_duration_since(self.started));
+
         if self.shared.inbox.is_holding() {
             // Held commands have arrived before a stop or a transfer, which would keep them from being appended.
             let held = data.iter().take_while(|data| matches!(data, Data::Propose { .. })).count();
@@ -79,6 +82,7 @@ impl Node {
         }
         self.compact_if_disk_full();
         self.on_data(data.drain(..));
+
         self.on_time(self.now);
         self.poll()
     }
@@ -100,6 +104,7 @@ impl LoopState {
             node.set_wake_conditions();
             Ok::<_, NodeError>(node.next_wake())
         }));
+
         self.end = match worked {
             Ok(Ok(wake)) if !node.ending.is_due() => return Some(wake),
             Ok(Ok(_)) => node.ending.take(),
@@ -110,6 +115,7 @@ impl LoopState {
                 Some(NodeEnd::Failed(storage.unwrap_or_else(|| panicked("oarlock-node", &*panic))))
             }
         };
+
         // Answers the callers of an iteration that was cut short. Their wakers may panic too.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(std::mem::take(&mut self.arrivals))));
         None
