@@ -320,7 +320,9 @@ impl Inbox {
         std::mem::swap(&mut queues.control, control);
         std::mem::swap(&mut queues.data, data);
         queues.held.move_before(data);
-        self.arrived_if(self.takes_turns && queues.keep_beyond_turn(data), queues);
+        let is_more_left = if self.takes_turns { queues.keep_beyond_turn(data) } else { false };
+        self.arrived_if(is_more_left, queues);
+
         bursts.taken(data.iter().map(Data::callers).sum());
         self.runtime.now()
     }

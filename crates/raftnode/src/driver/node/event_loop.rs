@@ -42,7 +42,8 @@ impl Arrivals {
 impl Node {
     /// Runs until the node ends. A panic, here or in raft-rs, ends the node and not the process.
     pub(crate) fn run(self) {
-        let (shared, waiters) = (Arc::clone(&self.shared), Arc::clone(&self.waiters));
+        let shared = Arc::clone(&self.shared);
+        let waiters = Arc::clone(&self.waiters);
         let state = Arc::new(Mutex::new(LoopState::new(self)));
         if shared.config.shared_passes {
             shared.inbox.enable_caller_runs(Arc::downgrade(&state) as Weak<dyn EventLoop>);
@@ -61,7 +62,8 @@ impl Node {
             wake = state.guarded(Self::iterate);
         }
 
-        let (Some(node), Some(end)) = (state.node.take(), state.end.clone()) else { return };
+        let Some(node) = state.node.take() else { return };
+        let Some(end) = state.end.clone() else { return };
         drop(state);
         guard_stop(&shared, &*waiters, || node.finish(end));
     }
