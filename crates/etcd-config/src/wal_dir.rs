@@ -6,11 +6,11 @@
 
 use std::{
     ffi::OsStr,
-    fs::{self, DirBuilder, File},
+    fs::{self, DirBuilder, File, TryLockError},
     hash::{BuildHasher, RandomState},
     io::{
         self,
-        ErrorKind::{NotADirectory, NotFound},
+        ErrorKind::{NotADirectory, NotFound, WouldBlock},
         Read, Write,
     },
     os::unix::{
@@ -156,7 +156,7 @@ pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError
     let dir = &*wal_dir.map_or_else(|| link.clone(), |dir| log_dir(data_dir, dir));
 
     // Two members that start together with one directory must not both find it free.
-    let _lock = create_and_lock(&member, dir).map_err(|error| failed(dir, &error))?;
+    let _lock = create_and_lock(data_dir, &member, dir).map_err(|error| failed(dir, &error))?;
     check(data_dir, wal_dir)?;
 
     let own = id_in(&member)?;
@@ -168,13 +168,19 @@ pub fn attach(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ConfigError
 }
 
 /// Creates both directories, and locks that of the log until the result is dropped.
-fn create_and_lock(member: &Path, dir: &Path) -> io::Result<File> {
+fn create_and_lock(data_dir: &Path, member: &Path, dir: &Path) -> io::Result<File> {
     create_dir(member)?;
     create_dir(dir)?;
 
-    let lock = File::open(dir)?;
-    lock.try_lock()?;
-    Ok(lock)
+    // The caller holds the lock of its data directory (S8), which keeps the members of other data directories out.
+    let lock = File::open(if is_same(dir, data_dir) { member } else { dir })?;
+    match lock.try_lock() {
+        Ok(()) => Ok(lock),
+        Err(TryLockError::WouldBlock) => {
+            Err(io::Error::new(WouldBlock, "another member or a restore has locked it"))
+        }
+        Err(TryLockError::Error(error)) => Err(error),
+    }
 }
 
 /// Writes the id into `dir` and `member`, and then the link between them. `own` is the id that `member` has so far, and

@@ -64,6 +64,14 @@ fn the_log_is_in_its_directory_and_is_found_without_the_flag_and_after_a_move() 
 }
 
 #[test]
+fn the_data_directory_may_be_the_directory_of_the_log_too() {
+    scenario("same wal-dir", |scratch| {
+        let data_dir = Flags::new(scratch.path(), "m1")?.data_dir;
+        serves(&mut written(scratch, "m1", Some(&data_dir))?)
+    });
+}
+
+#[test]
 fn a_log_and_a_data_directory_that_do_not_belong_together_are_refused() {
     scenario("foreign wal-dir", |scratch| {
         let [own, other, empty] = ["own", "other", "empty"].map(|name| scratch.path().join(name));
