@@ -62,27 +62,39 @@ fn callers_that_come_back_share_a_sync_on_every_member() {
     }
 }
 
-/// O12. No tick wakes the leader here.
+/// Returns how long a follower takes to apply the commands of a leader whose disk hangs. No tick wakes the leader here.
+fn delay_behind_a_hung_disk(shared_passes: bool) -> Duration {
+    let (cluster, [leader, _]) =
+        start(3, config().heartbeat_interval(HOUR / 10).shared_passes(shared_passes));
+    let ids = cluster.ids();
+    let node = cluster.handle(ids[0]);
+    leader.shut(true);
+
+    let began = Instant::now();
+    let writes = ["a", "b", "c"].map(|line| {
+        let write = node.propose_by(line, Instant::now() + HOUR);
+        drop(node.status()); // so that each arrives in an iteration of its own
+        write
+    });
+    let is_applied = || cluster.nodes[&ids[2]].lines() == ["first", "a", "b", "c"];
+    wait_for("a follower to apply the commands", || is_applied().then_some(()));
+    let delay = began.elapsed();
+
+    leader.shut(false);
+    for write in writes {
+        write.wait().expect("applied");
+    }
+    delay
+}
+
+/// O12. An idle node also wakes once a second. A busy machine may be as slow, so one quicker attempt is enough.
 #[test]
 fn followers_get_the_commands_of_a_leader_whose_disk_hangs() {
+    const LONGEST_SLEEP: Duration = Duration::from_secs(1);
     for shared_passes in [false, true] {
-        let (cluster, [leader, _]) =
-            start(3, config().heartbeat_interval(HOUR / 10).shared_passes(shared_passes));
-        let ids = cluster.ids();
-        let node = cluster.handle(ids[0]);
-        leader.shut(true);
-        let writes = ["a", "b", "c"].map(|line| {
-            let write = node.propose_by(line, Instant::now() + HOUR);
-            drop(node.status()); // so that each arrives in an iteration of its own
-            write
+        wait_for("a leader that wakes when its hold ends", || {
+            (delay_behind_a_hung_disk(shared_passes) < LONGEST_SLEEP).then_some(())
         });
-
-        let is_applied = || cluster.nodes[&ids[2]].lines() == ["first", "a", "b", "c"];
-        wait_for("a follower to apply the commands", || is_applied().then_some(()));
-        leader.shut(false);
-        for write in writes {
-            write.wait().expect("applied");
-        }
     }
 }
 
