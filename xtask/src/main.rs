@@ -37,9 +37,9 @@ use std::process::ExitCode;
 
 /// The commits of the releases, oldest first. Their data, their peers and programs written against them work with every
 /// later version.
-const RELEASES: [&str; 9] = [
+const RELEASES: [&str; 10] = [
     "33947b4", "cebf256", "6f79430", "4c74778", "4d61b38", "6b65bdc", "a41a732", "db32de9",
-    "1bd8608",
+    "1bd8608", "82323a8",
 ];
 
 const USAGE: &str = "\
