@@ -28,7 +28,6 @@ jobs:
       - name: the tag is the version of the workspace
         if: github.ref_type == 'tag'
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      # raft-proto's build brings a protoc for Linux on both processors.
       - run: cargo build --locked --profile dist --package oarlock-server --bin oarlock
       - name: glibc 2.34 is enough
         run: |

@@ -1,5 +1,6 @@
-//! `codegen`: the checked-in Rust of the `.proto` files, written anew without `protoc`.
+//! `codegen`: the checked-in Rust of the `.proto` files, and raft-proto's descriptor, written anew without `protoc`.
 
+mod descriptor;
 mod released;
 mod schema;
 
@@ -26,6 +27,7 @@ const WITH_SECRETS: [&str; 5] = [
 /// # Errors
 /// A `.proto` file that does not parse, a folder that cannot be read or written, or (with `check`) stale code.
 pub(crate) fn run(root: &Path, check: bool) -> Result<(), Box<dyn Error>> {
+    update(&root.join(descriptor::FILE), &descriptor::of_raft_proto(root)?, check)?;
     CRATES.iter().try_for_each(|(name, out, files)| generate(root, name, out, files, check))
 }
 
@@ -58,16 +60,18 @@ fn generate(
     builder.out_dir(&fresh).emit_rerun_if_changed(false).compile_fds(descriptors)?;
     for entry in fs::read_dir(&fresh)? {
         let generated = entry?;
-        let code = fs::read_to_string(generated.path())?;
-        let target = out.join(generated.file_name());
-        let known = fs::read_to_string(&target).unwrap_or_default();
-        if code == known {
-            continue;
-        }
-        if check {
-            return Err(format!("{} is stale: run `cargo xtask codegen`", target.display()).into());
-        }
-        fs::write(&target, code)?;
+        update(&out.join(generated.file_name()), &fs::read(generated.path())?, check)?;
     }
     Ok(())
+}
+
+/// Writes `content` to `file` if it has another one. With `check` set, that is an error instead.
+fn update(file: &Path, content: &[u8], check: bool) -> Result<(), Box<dyn Error>> {
+    if fs::read(file).is_ok_and(|known| known == content) {
+        return Ok(());
+    }
+    if check {
+        return Err(format!("{} is stale: run `cargo xtask codegen`", file.display()).into());
+    }
+    Ok(fs::write(file, content)?)
 }

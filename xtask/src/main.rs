@@ -78,7 +78,7 @@ usage: cargo xtask <task>
   release --publish  uploads the tagged commit's crates to crates.io, dependencies first; run it again to resume
   semver             compares the public API with the latest release; needs cargo-semver-checks
   api COMMIT         writes tests/api anew, which compiles only while the public API of COMMIT holds
-  codegen [--check]  Rust from crates/kv/proto and crates/etcd-proto/proto (no protoc needed)";
+  codegen [--check]  Rust from crates/kv/proto and crates/etcd-proto/proto, and .cargo/eraftpb.desc (no protoc needed)";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();

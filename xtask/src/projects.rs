@@ -7,6 +7,7 @@ use crate::steps::Steps;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// Where the projects are, below the root of the workspace.
 pub(crate) const DIRECTORY: &str = "docs/examples";
@@ -16,7 +17,7 @@ const NEEDS_PROTOC: &str = "embedded";
 
 /// The arguments that select all projects which this machine can build.
 fn buildable() -> &'static [&'static str] {
-    let mut protoc = sh::protoc();
+    let mut protoc = Command::new("protoc");
     protoc.args(["--descriptor_set_out=/dev/null", "google/protobuf/descriptor.proto"]);
     if sh::capture(&mut protoc).is_ok() { &[] } else { &["--workspace", "--exclude", NEEDS_PROTOC] }
 }

@@ -1,7 +1,7 @@
 //! Runs other programs, in an explicit directory, and checks their exit status.
 
 use std::collections::BTreeSet;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
@@ -21,17 +21,12 @@ pub(crate) fn target_dir(root: &Path) -> PathBuf {
 
 /// `cargo`, run in `dir`.
 ///
-/// A `PROTOC` that raft-proto's build script would reject is taken out of its environment. The script then falls back
-/// to a protoc 3.x on the `PATH`, or to the one that it bundles.
-///
-/// So are the variables by which `cargo run` describes xtask's package. ring's build script watches them, so ring and
-/// all that depends on it would be built again whenever cargo is started from a shell in between.
+/// The variables by which `cargo run` describes xtask's package are taken out of its environment. ring's build script
+/// watches them, so ring and all that depends on it would be built again whenever cargo is started from a shell in
+/// between.
 pub(crate) fn cargo(dir: &Path) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(dir).stdin(Stdio::null());
-    if usable_protoc().is_none() {
-        command.env_remove("PROTOC");
-    }
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
@@ -66,31 +61,10 @@ pub(crate) fn io_error(path: &Path) -> impl Fn(std::io::Error) -> String {
     move |error| format!("{}: {error}", path.display())
 }
 
-/// The value of `PROTOC`, if raft-proto builds with it.
-fn usable_protoc() -> Option<OsString> {
-    std::env::var_os("PROTOC").filter(|program| builds_raft_proto(Path::new(program)))
-}
-
-/// raft-proto's default codec accepts only a protoc that calls itself 3.x, from 3.1 on (raft-rs issue 535).
-fn builds_raft_proto(protoc: &Path) -> bool {
-    if protoc.is_relative() && protoc.components().count() > 1 {
-        return false; // a build script runs in another directory
-    }
-    let ask = |flag| capture(Command::new(protoc).arg(flag));
-    let version = ask("--version").unwrap_or_default();
-    // `.cargo/protoc-wrapper` tells a version even if no protoc is installed.
-    version.strip_prefix("libprotoc 3.").is_some_and(|minor| !minor.starts_with('0'))
-        && ask("--help").is_ok()
-}
-
-/// The protoc that prost uses in a build by [`cargo`].
-pub(crate) fn protoc() -> Command {
-    Command::new(usable_protoc().unwrap_or_else(|| "protoc".into()))
-}
-
-/// Whether there is a protoc, which raft-proto's prost codec needs.
+/// Whether there is a real protoc, which raft-proto's prost codec needs. `PROTOC` says nothing about that: it names
+/// `.cargo/protoc-wrapper`, which always reports a version.
 pub(crate) fn has_protoc() -> bool {
-    capture(protoc().arg("--version")).is_ok()
+    capture(Command::new("protoc").arg("--version")).is_ok()
 }
 
 /// Runs `command` with our standard output and error.
@@ -178,27 +152,33 @@ mod tests {
     use super::*;
     use crate::fixture::Fixture;
 
-    #[test]
-    fn only_a_protoc_that_raft_proto_accepts_is_kept() {
-        for (script, is_kept) in [
-            ("echo libprotoc 3.21.12", true),
-            ("echo libprotoc 3.0.0", false),
-            ("echo libprotoc 35.1", false),
-            ("PATH=/nowhere exec WRAPPER \"$@\"", false),
-            ("PATH=${0%/*} exec WRAPPER \"$@\"", true),
-        ] {
-            let wrapper = format!("'{}/.cargo/protoc-wrapper'", root().display());
-            let fixture = Fixture::empty("protoc")
-                .with("named.sh", &format!("#!/bin/sh\n{}\n", script.replace("WRAPPER", &wrapper)))
-                .with("protoc.sh", "#!/bin/sh\necho libprotoc 35.1\n");
-            // A file that this process has written may be open in another test's child, and then cannot be run.
-            for files in [["named.sh", "named"], ["protoc.sh", "protoc"]] {
-                run(Command::new("install").current_dir(fixture.root()).args(files))
-                    .expect("copied");
-            }
-            assert_eq!(builds_raft_proto(&fixture.root().join("named")), is_kept, "{script}");
+    /// Runs the wrapper as raft-proto's build does, with a protoc that only prints its arguments.
+    fn call_wrapper(name: &str, codec: &str, checksum: &str) -> (String, Option<Vec<u8>>) {
+        let fixture = Fixture::empty(name)
+            .with("eraftpb.proto", "")
+            .with("protoc.sh", "#!/bin/sh\necho \"$@\"\n")
+            .with("cksum.sh", &format!("#!/bin/sh\necho {checksum}\n"));
+        // A file that this process has written may be open in another test's child, and then cannot be run.
+        for files in [["cksum.sh", "cksum"], ["protoc.sh", "protoc"]] {
+            run(Command::new("install").current_dir(fixture.root()).args(files)).expect("copied");
         }
-        assert!(!builds_raft_proto(Path::new("/nowhere/protoc")));
-        assert!(!builds_raft_proto(Path::new("../.cargo/protoc-wrapper")));
+
+        let path = format!("{}:{}", fixture.root().display(), std::env::var("PATH").expect("set"));
+        let mut wrapper = Command::new(root().join(".cargo/protoc-wrapper"));
+        wrapper.current_dir(fixture.root()).env("PATH", path).env(codec, "1");
+        let printed = capture(wrapper.args(["-o", "the output", "./eraftpb.proto"])).expect("runs");
+        (printed, fs::read(fixture.root().join("the output")).ok())
+    }
+
+    #[test]
+    fn the_wrapper_answers_only_for_the_known_file_and_the_default_codec() {
+        const KNOWN: &str = "1756425031 7118";
+        const PROTOBUF: &str = "CARGO_FEATURE_PROTOBUF_CODEC";
+        let descriptor = fs::read(root().join(".cargo/eraftpb.desc")).expect("checked in");
+        let passed_on = ("-o the output ./eraftpb.proto\n".to_owned(), None);
+
+        assert_eq!(call_wrapper("known", PROTOBUF, KNOWN), (String::new(), Some(descriptor)));
+        assert_eq!(call_wrapper("changed", PROTOBUF, "1 2"), passed_on);
+        assert_eq!(call_wrapper("prost", "CARGO_FEATURE_PROST_CODEC", KNOWN), passed_on);
     }
 }

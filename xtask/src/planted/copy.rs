@@ -21,12 +21,15 @@ pub(super) fn write(
             None => fs::read(root.join(file)).map_err(|error| fault(file, error))?,
         };
         let to = copy.join(file);
-        if fs::read(&to).is_ok_and(|old| old == text) {
-            continue;
+        if !fs::read(&to).is_ok_and(|old| old == text) {
+            let directory = to.parent().unwrap_or(copy);
+            fs::create_dir_all(directory).map_err(|error| fault(directory, error))?;
+            fs::write(&to, text).map_err(|error| fault(&to, error))?;
         }
-        let directory = to.parent().unwrap_or(copy);
-        fs::create_dir_all(directory).map_err(|error| fault(directory, error))?;
-        fs::write(&to, text).map_err(|error| fault(&to, error))?;
+
+        // The build runs `.cargo/protoc-wrapper`.
+        let original = fs::metadata(root.join(file)).map_err(|error| fault(file, error))?;
+        fs::set_permissions(&to, original.permissions()).map_err(|error| fault(&to, error))?;
     }
     remove_stale_files(copy, copy, &files).map_err(|error| fault(copy, error))
 }
@@ -47,6 +50,7 @@ fn remove_stale_files(copy: &Path, directory: &Path, files: &BTreeSet<PathBuf>) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt;
     use std::process::Command;
 
     #[test]
@@ -58,7 +62,12 @@ mod tests {
         for file in ["src/a.rs", "src/b.rs"] {
             fs::write(root.join(file), "old").expect("target/ is writable");
         }
+        fs::set_permissions(root.join("src/a.rs"), fs::Permissions::from_mode(0o755))
+            .expect("ours");
         write(&root, &copy, &BTreeMap::new()).expect("a first copy");
+        let mode = fs::metadata(copy.join("src/a.rs")).expect("copied").permissions().mode();
+        assert_eq!(mode & 0o777, 0o755);
+
         fs::remove_file(root.join("src/b.rs")).expect("there");
         let edited = BTreeMap::from([(PathBuf::from("src/a.rs"), "new".to_owned())]);
         write(&root, &copy, &edited).expect("a second copy");
