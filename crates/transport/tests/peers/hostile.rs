@@ -12,7 +12,7 @@ use crate::common::raw::{
     ENVELOPE, Greeting, HELLO, Key, PING, PREFACE, REFUSAL, Raw, RefusalRecord, SNAPSHOT_ACCEPTED,
     SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_START, TO_DIALLER, WELCOME, code, frame, purpose,
 };
-use crate::common::{CLUSTER, Event, Recorder, eventually, tcp_member};
+use crate::common::{CLUSTER, Event, HOUR, Recorder, eventually, tcp_member};
 
 // The documented limits.
 const MAX_HELLO: usize = 4 << 10;
@@ -158,18 +158,25 @@ fn slow_handshakes_time_out() {
 /// One address gets half of the places. Its next connection is refused, or replaces one that was idle for a while.
 #[test]
 fn half_open_connections_are_few_and_keep_nobody_out() {
-    let (one, _, address) = listening_member(TcpOptions::new().max_half_open(6));
+    let options = TcpOptions::new().max_half_open(6).handshake_timeout(HOUR);
+    let (one, _, address) = listening_member(options);
+
     let mut idle: Vec<Raw> = (0..100).map(|_| Raw::connect(address)).collect();
+    eventually("all are accepted", || one.stats().accepted == 100);
     eventually("one is refused", || one.stats().refused.contains_key("busy"));
-    assert!(one.stats().half_open <= 3);
-    let answer = idle.iter_mut().rev().find_map(|raw| raw.read_answer().ok());
-    let (kind, head) = answer.expect("a refused dialler is told");
-    assert_eq!(
-        (kind, prost::Message::decode(&head[..]).ok()),
-        (REFUSAL, Some(refusal(code::BUSY, 0, 0)))
-    );
+    assert!(one.stats().half_open <= 3, "{:?}", one.stats());
+
+    // Which ones have got a place depends on how long the others took to arrive.
+    let busy = (REFUSAL, Some(refusal(code::BUSY, 0, 0)));
+    eventually("a refused dialler is told", || {
+        let answered = idle.iter_mut().filter(|raw| raw.has_input());
+        let mut answers = answered.filter_map(|raw| raw.read_answer().ok());
+        answers.any(|(kind, head)| (kind, prost::Message::decode(&head[..]).ok()) == busy)
+    });
+
     std::thread::sleep(Duration::from_millis(150));
     Raw::admitted(address, &hello(purpose::MESSAGE));
+
     drop(idle);
     eventually("all places are free again", || one.stats().half_open == 0);
 }

@@ -270,8 +270,9 @@ fn the_wrong_scheme_is_named_on_both_sides() {
 fn certificates_have_to_fit_the_listeners() {
     let ca = TestCa::new();
     let identity = || Identity::new(1, CLUSTER);
+    let port = ReservedPort::new();
     let refused =
-        TcpTransport::bind_urls(identity(), &["https://127.0.0.1:2379".into()], options());
+        TcpTransport::bind_urls(identity(), &[format!("https://{}", port.address)], options());
     assert!(matches!(refused, Err(TcpError::Certificates { .. })));
     ca.issue("one", &Request::new([host(1)]));
     let path = |kind: &str| ca.dir.path().join(format!("one.{kind}"));

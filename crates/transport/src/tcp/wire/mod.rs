@@ -181,7 +181,7 @@ impl Wire {
     }
 
     pub(super) fn set_nodelay(&self) -> io::Result<()> {
-        self.socket.set_nodelay(true)
+        unless_closed(self.socket.set_nodelay(true))
     }
 
     pub(super) fn set_nonblocking(&self, nonblocking: bool) -> io::Result<()> {
@@ -197,7 +197,7 @@ impl Wire {
         if self.read_timeout.swap(rounded, Ordering::Relaxed) == rounded {
             return Ok(());
         }
-        let set = self.socket.set_read_timeout(Some(Duration::from_nanos(rounded)));
+        let set = unless_closed(self.socket.set_read_timeout(Some(Duration::from_nanos(rounded))));
         if set.is_err() {
             self.read_timeout.store(0, Ordering::Relaxed);
         }
@@ -205,6 +205,37 @@ impl Wire {
     }
 
     pub(super) fn set_write_timeout(&self, timeout: Duration) -> io::Result<()> {
-        self.socket.set_write_timeout(Some(timeout))
+        unless_closed(self.socket.set_write_timeout(Some(timeout)))
+    }
+}
+
+/// The result of setting a socket's option, without the error that only says that the connection has ended.
+///
+/// macOS refuses every option with `EINVAL` once both directions are closed (`sosetoptlock` in xnu). No call can wait
+/// on such a socket. The next read returns the bytes that have arrived, and then the true reason for the end.
+fn unless_closed(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        // The standard library refuses a timeout of zero with the same kind, but without a code.
+        Err(error)
+            if error.kind() == io::ErrorKind::InvalidInput && error.raw_os_error().is_some() =>
+        {
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EINVAL: i32 = 22;
+    const EBADF: i32 = 9;
+
+    #[test]
+    fn only_the_refusal_of_a_closed_socket_is_ignored() {
+        unless_closed(Err(io::Error::from_raw_os_error(EINVAL))).expect("the socket is closed");
+        unless_closed(Err(io::Error::from_raw_os_error(EBADF))).expect_err("another fault");
+        unless_closed(Err(io::ErrorKind::InvalidInput.into())).expect_err("a timeout of zero");
     }
 }

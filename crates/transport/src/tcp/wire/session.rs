@@ -92,7 +92,7 @@ impl Secure {
             if left.is_zero() {
                 return Err(TlsFailure::Io(io::ErrorKind::TimedOut.into()));
             }
-            socket.set_read_timeout(Some(left)).map_err(TlsFailure::Io)?;
+            super::unless_closed(socket.set_read_timeout(Some(left))).map_err(TlsFailure::Io)?;
             let mut incoming = self.incoming.lock();
             match incoming.receive(socket) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use prost::Message;
 
@@ -215,6 +215,14 @@ impl Raw {
         self.write(&bytes);
     }
 
+    /// Whether bytes have arrived that are not read yet. Does not wait.
+    pub(crate) fn has_input(&self) -> bool {
+        self.stream.set_nonblocking(true).expect("a socket");
+        let peeked = self.stream.peek(&mut [0]);
+        self.stream.set_nonblocking(false).expect("a socket");
+        peeked.is_ok_and(|count| count > 0)
+    }
+
     /// Reads the other side's preface and first frame.
     pub(crate) fn read_answer(&mut self) -> io::Result<(u8, Vec<u8>)> {
         let mut preface = [0; 8];
@@ -252,7 +260,6 @@ impl Raw {
     #[track_caller]
     pub(crate) fn assert_ended(&mut self) {
         let _ = self.stream.shutdown(std::net::Shutdown::Write);
-        self.stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
         let mut rest = Vec::new();
         match self.stream.read_to_end(&mut rest) {
             Ok(_) => assert!(rest.is_empty(), "more came: {rest:?}"),
