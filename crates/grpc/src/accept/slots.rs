@@ -13,6 +13,10 @@ static NO_SLOT: LimitWarning = LimitWarning::new();
 /// cannot open its next segment, the member ends.
 const RESERVED_FILES: u64 = 150;
 
+/// What a hard limit of "unlimited" stands for. macOS grants that, but enforces `kern.maxfilesperproc`, whose lowest
+/// default is this `OPEN_MAX`. On Linux the hard limit is always a number.
+const UNLIMITED_FILES: u64 = 10_240;
+
 /// The limit of open files leaves none for clients.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("this process may have {limit} files open, and needs more than {RESERVED_FILES}")]
@@ -32,19 +36,19 @@ impl ConnectionSlots {
     /// The limit leaves no file for clients.
     pub fn of_this_process() -> Result<Self, TooFewFiles> {
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-        let raised = Rlimit { current: maximum, maximum };
+        let highest = highest_limit(current, maximum);
+        let raised = Rlimit { current: Some(highest), maximum };
         let limit = match setrlimit(Resource::Nofile, raised) {
-            Ok(()) => maximum,
+            Ok(()) => highest,
             Err(error) => {
                 log::debug!(
                     target: "oarlock_server::clients",
-                    "cannot raise the limit of open files from {current:?} to {maximum:?}: {error}"
+                    "cannot raise the limit of open files from {current:?} to {highest}: {error}"
                 );
-                current
+                current.unwrap_or(highest)
             }
         };
 
-        let Some(limit) = limit else { return Ok(Self::new(u64::MAX)) };
         match limit.checked_sub(RESERVED_FILES) {
             Some(slots @ 1..) => Ok(Self::new(slots)),
             _ => Err(TooFewFiles { limit }),
@@ -75,9 +79,23 @@ impl ConnectionSlots {
     }
 }
 
+/// The most files that a process with these limits can open. `None` means unlimited.
+fn highest_limit(soft: Option<u64>, hard: Option<u64>) -> u64 {
+    // An operator who has chosen a higher soft limit knows that the system allows it.
+    hard.unwrap_or_else(|| UNLIMITED_FILES.max(soft.unwrap_or(0)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unlimited_number_of_files_still_leaves_some_for_the_log() {
+        assert_eq!(highest_limit(Some(256), Some(4096)), 4096);
+        assert_eq!(highest_limit(Some(256), None), UNLIMITED_FILES);
+        assert_eq!(highest_limit(None, None), UNLIMITED_FILES);
+        assert_eq!(highest_limit(Some(60_000), None), 60_000);
+    }
 
     #[tokio::test]
     async fn a_wait_for_a_slot_is_logged_and_ends_with_another_connection() {

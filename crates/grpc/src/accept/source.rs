@@ -14,7 +14,8 @@ use super::plain::prepare;
 /// The address under which the clients of a Unix socket are counted and logged.
 const UNIX_CLIENT: SocketAddr = SocketAddr::new(net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-/// A bound socket, which refuses connections until [`listen`](Self::listen) is called.
+/// A bound socket, which takes no connections until [`listen`](Self::listen) is called. Linux refuses them meanwhile.
+/// macOS drops those to a port, so a client waits until its system tries again.
 #[derive(Debug)]
 pub enum ListenSocket {
     /// On a port.
