@@ -128,7 +128,8 @@ fn a_log_whose_released_files_are_still_there_opens_with_all_that_it_had() {
             for file in fs::read_dir(dir.path()).expect("there").flatten() {
                 fs::copy(file.path(), copy.path().join(file.file_name())).expect("copied");
             }
-            let crashed = options().open(copy.path()).expect("no hole");
+            // The copy is only read. Its syncs would take minutes on a drive that flushes slowly.
+            let crashed = options().unsafe_no_fsync(true).open(copy.path()).expect("no hole");
             let held = log.first_index()..log.last_index() + 1;
             let content = |log: &Wal| {
                 let entries = log.entries(held.clone(), u64::MAX).expect("all there");

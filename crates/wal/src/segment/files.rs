@@ -230,12 +230,12 @@ impl SegmentFile {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
     use crate::RealVfs;
 
     /// The files of sysfs can be read, but not mapped.
-    #[cfg(target_os = "linux")]
     #[test]
     fn a_file_system_without_maps_is_read_by_calls() {
         let files = Files::new(Arc::new(RealVfs), Access::Read, true);

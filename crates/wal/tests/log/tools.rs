@@ -377,7 +377,7 @@ fn readers_beside_a_writer_that_recycles_see_no_damage() {
         });
         let end = Instant::now() + Duration::from_secs(3);
         let mut next = 6;
-        let done = |read: u64| Instant::now() > end && read > 1000;
+        let done = |read: u64| Instant::now() > end && read > 1000 && log.stats().rolls > 10;
         while !done(read.load(Ordering::Relaxed))
             && !readers.iter().any(|r| r.is_finished())
             && !follower.is_finished()
