@@ -72,7 +72,7 @@ pub use patroni::{Connections, PatroniPrograms, patroni};
 
 mod pb;
 
-pub use oarlock_ports::{free_port, require_addresses, require_proc, seeds, skip};
+pub use oarlock_ports::{free_port, require_addresses, require_proc, require_that, seeds, skip};
 
 mod procedures;
 pub use procedures::{ProcedureOptions, procedures};

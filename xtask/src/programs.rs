@@ -4,6 +4,10 @@ use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// The README's program, an example of `oarlock-service`. Its ports are fixed, so it is built but not run. The package
+/// `oarlock-smoke` runs its text on free ports.
+pub(crate) const README_PROGRAM: &str = "two_members";
+
 /// A program that cargo has built.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Program {

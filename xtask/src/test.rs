@@ -4,7 +4,7 @@
 //! Without an argument it runs the first tier, `--rest` runs the second, and `--all` both. The tiers share one build.
 //! A test that takes minutes belongs to `cargo xtask prove`, with a short form here.
 
-use crate::programs::{Kind, Program};
+use crate::programs::{Kind, Program, README_PROGRAM};
 use crate::steps::Steps;
 use crate::{matrix, projects, sh};
 use std::ffi::OsStr;
@@ -29,12 +29,9 @@ const FIRST_TIER: [&str; 12] = [
 ];
 
 /// The package that runs three real servers. It also switches on the features with which all tests are built, so every
-/// selection includes it. One build serves all, so failpoints are compiled in; `cargo xtask prove features` runs the
+/// selection includes it. One build serves all tests, with failpoints; `cargo xtask prove features` runs the
 /// node's and the server's tests without them.
 const SMOKE: &str = "smoke";
-
-/// The README's program, an example of `oarlock-service`, which belongs to the first tier.
-const README_PROGRAM: &str = "two_members";
 
 const DOCTESTS: [&str; 4] = ["--doc", "--no-fail-fast", "--", "--quiet"];
 
@@ -101,13 +98,13 @@ fn workspace() -> Vec<String> {
 
 fn has_run_in_first_tier(program: &Program) -> bool {
     let is_selected = FIRST_TIER.iter().any(|name| program.package.ends_with(name));
-    let is_readme = program.kind == Kind::Example && program.name == README_PROGRAM;
-    is_readme || is_selected && program.kind != Kind::Binary
+    is_selected && program.kind != Kind::Binary
 }
 
 /// Builds the tests of the first tier, and the programs that they need.
 fn build_first_tier(root: &Path, steps: &mut Steps) -> Vec<Program> {
     let mut programs = steps.build("first tier", cargo_test(root, &first_tier()).arg("--no-run"));
+    // With an example among the targets, the server gets the features of the tests.
     let mut others = sh::cargo(root);
     others.args(["build", "--workspace", "--bin=oarlock", "--example", README_PROGRAM]);
     programs.extend(steps.build("the server and the README's program", &mut others));
@@ -186,7 +183,6 @@ mod tests {
             has_run_in_first_tier(&Program { name, path: "unused".into(), package, kind })
         };
         assert!(is_first("crates/core", "core", Kind::Tests));
-        assert!(is_first("crates/service", README_PROGRAM, Kind::Example));
         assert!(!is_first("crates/core", "helper", Kind::Binary), "later tests may start it");
         assert!(!is_first("crates/service", "service", Kind::Tests));
         assert!(!is_first("crates/sim", "sim", Kind::Tests));

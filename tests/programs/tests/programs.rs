@@ -1,7 +1,7 @@
 //! Each program that was written against a release still runs, and exits with 0. `cargo xtask prove programs` runs
 //! what takes too long for this place: `raftnode-multi`, and the parts behind `OARLOCK_LONG`.
 
-use oarlock_tests::{Outcome, Process, eventually, scenario, unpack};
+use oarlock_tests::{Outcome, Process, eventually, require_that, scenario, unpack};
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
@@ -16,32 +16,29 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a port may stay taken. Linux keeps that of a closed connection for a minute.
 const PORT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Runs `binary`, which listens on `ports`. Its temporary files go into the test's directory.
+/// Runs `binary`, which listens on `ports`.
 fn run(binary: &str, ports: impl IntoIterator<Item = u16>) {
-    run_with(binary, ports, |_, _| Ok(()));
+    let Some(_reservation) = Reservation::new(binary, ports) else { return };
+    run_with(binary, |_, _| Ok(()));
 }
 
-/// Runs `binary check DIR` on the archive `data` of `tests/golden`, which a release wrote.
-fn check(binary: &str, ports: impl IntoIterator<Item = u16>, data: &str) {
-    run_with(binary, ports, |command, dir| {
-        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-        command.arg("check").arg(dir.join(data));
-        unpack(&golden.join(data), &dir.join(data))
-    });
+/// Runs `binary check DIR` on each of the `archives` of `tests/golden`, which releases wrote.
+fn check(binary: &str, ports: impl IntoIterator<Item = u16>, archives: &[&str]) {
+    let Some(_reservation) = Reservation::new(binary, ports) else { return };
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    for archive in archives {
+        run_with(binary, |command, dir| {
+            command.arg("check").arg(dir.join(archive));
+            unpack(&golden.join(archive), &dir.join(archive))
+        });
+    }
 }
 
-/// As [`run`]; `prepare` gets the command and the test's directory first.
-fn run_with(
-    binary: &str,
-    ports: impl IntoIterator<Item = u16>,
-    prepare: impl FnOnce(&mut Command, &Path) -> Outcome,
-) {
-    let name = binary.rsplit('/').next().expect("a file name");
+/// Runs `binary`, with its temporary files in the test's directory. `prepare` gets the command and that directory
+/// first.
+fn run_with(binary: &str, prepare: impl FnOnce(&mut Command, &Path) -> Outcome) {
+    let name = file_name(binary);
     scenario(name, |scratch| {
-        // The same test in another checkout needs the same ports.
-        let lock = File::create(std::env::temp_dir().join(format!("oarlock-program-{name}.lock")))?;
-        lock.lock()?;
-        let _reserved = ports.into_iter().map(reserve).collect::<Outcome<Vec<_>>>()?;
         let mut command = Command::new(binary);
         command.env("TMPDIR", scratch.path()).process_group(0);
         prepare(&mut command, scratch.path())?;
@@ -57,16 +54,40 @@ fn run_with(
     });
 }
 
-/// Waits until `port` is free, and keeps Linux from giving it to a socket of another test that asks for any port.
-///
-/// The socket is bound with `SO_REUSEADDR` and does not listen, so the program can still bind the port by its number.
-/// Other systems do not allow that, and give out only ports from 49152 on.
-fn reserve(port: u16) -> Outcome<Option<TcpSocket>> {
-    let socket = TcpSocket::new_v4()?;
-    socket.set_reuseaddr(true)?;
-    let bind = || socket.bind((Ipv4Addr::LOCALHOST, port).into()).ok();
-    eventually(&format!("port {port} to be free"), PORT_TIMEOUT, bind)?;
-    Ok(cfg!(target_os = "linux").then_some(socket))
+fn file_name(binary: &str) -> &str {
+    binary.rsplit('/').next().expect("a file name")
+}
+
+/// Keeps a program's ports from the same test in another checkout, and from sockets that ask Linux for any port.
+struct Reservation {
+    _lock: File,
+    /// Bound with `SO_REUSEADDR`, and not listening, so the program can still bind the ports by their numbers. Other
+    /// systems do not allow that, and give out only ports from 49152 on.
+    _sockets: Vec<TcpSocket>,
+}
+
+impl Reservation {
+    /// Waits until the ports are free. The sources of released programs never change, and so neither do their ports. If
+    /// another program keeps one, the test is therefore skipped by name, and this returns `None`.
+    fn new(binary: &str, ports: impl IntoIterator<Item = u16>) -> Option<Self> {
+        let path = std::env::temp_dir().join(format!("oarlock-program-{}.lock", file_name(binary)));
+        let lock = File::create(path).expect("a temporary file");
+        lock.lock().expect("a lock");
+
+        let mut sockets = Vec::new();
+        for port in ports {
+            let socket = TcpSocket::new_v4().expect("a socket");
+            socket.set_reuseaddr(true).expect("an option of every socket");
+            let bind = || socket.bind((Ipv4Addr::LOCALHOST, port).into()).ok();
+            let is_free = eventually("a free port", PORT_TIMEOUT, bind).is_ok();
+            require_that(is_free, &format!("port {port}, which another program holds"))?;
+
+            if cfg!(target_os = "linux") {
+                sockets.push(socket);
+            }
+        }
+        Some(Self { _lock: lock, _sockets: sockets })
+    }
 }
 
 fn is_long() -> bool {
@@ -77,12 +98,15 @@ fn is_long() -> bool {
 #[test]
 fn host_shards_reads_the_data_of_its_release() {
     let (binary, ports) = (env!("CARGO_BIN_EXE_host-shards"), (43601..=43617).step_by(2));
-    check(binary, ports.clone(), "host-6f79430");
-    check(binary, ports.clone(), "host-4c74778");
-    check(binary, ports.clone(), "host-4d61b38");
-    check(binary, ports.clone(), "host-6b65bdc");
-    check(binary, ports.clone(), "host-a41a732");
-    check(binary, ports.clone(), "host-db32de9");
+    let archives = [
+        "host-6f79430",
+        "host-4c74778",
+        "host-4d61b38",
+        "host-6b65bdc",
+        "host-a41a732",
+        "host-db32de9",
+    ];
+    check(binary, ports.clone(), &archives);
     if is_long() {
         run(binary, ports);
         run(env!("CARGO_BIN_EXE_host-shortest"), [43621, 43623, 43625]);
@@ -118,27 +142,29 @@ fn server_embedded_runs() {
 /// A log and a snapshot of each adapter, after an overwrite and a compaction.
 #[test]
 fn storage_adapters_read_the_data_of_their_release() {
-    check(env!("CARGO_BIN_EXE_storage-adapters"), [], "storage-4d61b38");
+    check(env!("CARGO_BIN_EXE_storage-adapters"), [], &["storage-4d61b38"]);
 }
 
 /// Imports into each adapter, some of them unfinished, and openraft's log in MessagePack with its snapshots.
 #[test]
 fn storage_imports_read_the_data_of_their_release() {
-    check(env!("CARGO_BIN_EXE_storage-imports"), [], "storage-6b65bdc");
-    check(env!("CARGO_BIN_EXE_storage-imports"), [], "storage-a41a732");
-    check(env!("CARGO_BIN_EXE_storage-imports"), [], "storage-db32de9");
+    let archives = ["storage-6b65bdc", "storage-a41a732", "storage-db32de9"];
+    check(env!("CARGO_BIN_EXE_storage-imports"), [], &archives);
 }
 
 /// Three members and two backups, with commands and snapshots of two versions of the service.
 #[test]
 fn service_inventory_reads_the_data_of_its_release() {
     let (binary, ports) = (env!("CARGO_BIN_EXE_service-inventory"), (43201..=43227).step_by(2));
-    check(binary, ports.clone(), "service-6f79430");
-    check(binary, ports.clone(), "service-4c74778");
-    check(binary, ports.clone(), "service-4d61b38");
-    check(binary, ports.clone(), "service-6b65bdc");
-    check(binary, ports.clone(), "service-a41a732");
-    check(binary, ports.clone(), "service-db32de9");
+    let archives = [
+        "service-6f79430",
+        "service-4c74778",
+        "service-4d61b38",
+        "service-6b65bdc",
+        "service-a41a732",
+        "service-db32de9",
+    ];
+    check(binary, ports.clone(), &archives);
     if is_long() {
         run(binary, ports);
     }

@@ -1,7 +1,7 @@
 //! Runs tests side by side, each in a process of its own: one that waits holds up no other, and each is timed.
 
 use super::{FULL, Tally};
-use crate::programs::{Kind, Program};
+use crate::programs::{Kind, Program, README_PROGRAM};
 use crate::sh;
 use std::ffi::OsString;
 use std::num::NonZero;
@@ -55,6 +55,7 @@ pub(super) fn interleave(programs: Vec<Vec<Test<'_>>>) -> Vec<Test<'_>> {
 pub(super) fn list(program: &Program) -> Result<Vec<Test<'_>>, String> {
     match program.kind {
         Kind::Binary => Ok(Vec::new()),
+        Kind::Example if program.name == README_PROGRAM => Ok(Vec::new()),
         Kind::Example => Ok(vec![Test { program, name: None, variables: &[] }]),
         Kind::Tests => {
             let listing = sh::capture(program.command(&[]).args(["--list", "--format=terse"]))?;

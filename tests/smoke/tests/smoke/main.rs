@@ -1,4 +1,6 @@
-//! Three real servers serve etcd's API, and lose nothing to `kill -9`.
+//! Three real servers serve etcd's API, and lose nothing to `kill -9`. The programs of the READMEs run.
+
+mod readmes;
 
 use oarlock_tests::{Cluster, scenario, short_crash_loop};
 
