@@ -30,6 +30,10 @@ jobs:
       - uses: taiki-e/install-action@cargo-deny
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
       - run: .ci/run
+      - name: the tests that need root
+        run: |
+          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask test backup::owner::
+          sudo chown --recursive "$USER" target "$HOME/.cargo" # for the step that saves the cache
 
   arm64:
     name: tests on arm64
@@ -111,17 +115,21 @@ jobs:
       - run: cargo check --locked --workspace
 
   macos:
-    name: builds on Apple silicon, and tests its log there
+    name: the README's two commands on Apple silicon
     runs-on: macos-26
-    timeout-minutes: 45
-    env:
-      PROTOC: ${{ github.workspace }}/.cargo/protoc-wrapper # raft-proto bundles no protoc for Apple silicon
+    timeout-minutes: 60
+    # As a newcomer does it: without packages, variables or further loopback addresses.
     steps:
       - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@1.95.0
-      - uses: Swatinem/rust-cache@v2
-      - run: brew install protobuf
-      - run: cargo build --locked --workspace
-      - name: the loopback addresses of the members in the tests of TLS
-        run: sudo ifconfig lo0 alias 127.0.0.2 && sudo ifconfig lo0 alias 127.0.0.3
-      - run: cargo test --locked -p oarlock-wal -p oarlock-membership -p oarlock-tls -p oarlock-transport
+      - name: cargo run, a put, and cargo xtask test beside that server
+        shell: zsh -e {0}
+        run: |
+          cargo run &
+          server=$!
+          until curl --silent --fail http://127.0.0.1:2379/v3/kv/put -d '{"key":"Zm9v","value":"YmFy"}'; do
+            kill -0 $server
+            sleep 1
+          done
+          cargo xtask test
+          kill $server
