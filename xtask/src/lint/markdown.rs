@@ -15,6 +15,7 @@ const REFUSED: [(&str, &str); 3] = [
 pub(super) enum Block {
     Prose,
     Rust,
+    Shell,
     OtherCode,
 }
 
@@ -26,6 +27,7 @@ pub(super) fn lines(text: &str) -> impl Iterator<Item = (usize, Block, &str)> {
             // rustdoc also takes a block without a language for Rust.
             block = match (block, info.split([',', ' ']).next().unwrap_or_default()) {
                 (Block::Prose, "" | "rust" | "no_run" | "should_panic" | "ignore") => Block::Rust,
+                (Block::Prose, "sh" | "bash" | "zsh" | "shell" | "console") => Block::Shell,
                 (Block::Prose, _) => Block::OtherCode,
                 _ => Block::Prose,
             };
@@ -48,6 +50,42 @@ pub(super) fn faults(file: &Path, text: &str) -> Vec<String> {
         }
     }
     faults
+}
+
+/// The comments in shell blocks. An interactive zsh without settings passes them to the command as arguments. A block
+/// that begins with `#!` is a whole script, which nobody pastes.
+pub(super) fn shell_comments(file: &Path, text: &str) -> Vec<String> {
+    let mut faults = Vec::new();
+    let mut is_script = false;
+    let mut follows_fence = false;
+    for (number, block, line) in lines(text) {
+        if follows_fence {
+            is_script = line.starts_with("#!");
+        }
+        follows_fence = line.starts_with("```");
+
+        if block == Block::Shell && !is_script && has_comment(line) {
+            let place = format!("{}:{number}", file.display());
+            faults.push(format!("{place}: zsh cannot paste a comment: move it into the prose"));
+        }
+    }
+    faults
+}
+
+/// Whether a word outside of quotes begins with `#`.
+fn has_comment(line: &str) -> bool {
+    let mut quote = None;
+    let mut previous = ' ';
+    for character in line.chars() {
+        match (quote, character) {
+            (None, '#') if previous.is_whitespace() || ";&|".contains(previous) => return true,
+            (None, '\'' | '"') => quote = Some(character),
+            (Some(open), _) if open == character => quote = None,
+            _ => {}
+        }
+        previous = character;
+    }
+    false
 }
 
 /// The faults of a crate's README: links that leave the package, and code that no doctest compiles.
@@ -102,6 +140,14 @@ mod tests {
         let page = "# Title\n```sh\n# comment\n```\n```rust,no_run\n#[derive(Clone)]\n  # let a = 1;\n#\n```\n\
                     # Title\n```\n# Ok(())\n```\n";
         assert_eq!(numbers(&faults(Path::new("page"), page)), ["7", "8", "12"]);
+    }
+
+    #[test]
+    fn a_comment_is_refused_in_a_shell_block_that_is_no_script() {
+        let page = "# Title\n```sh\ncargo run # serves\n# alone\necho ' # ' \"it's # \" a#b $#\n```\n\
+                    ```sh\n#!/bin/sh\n# a file\n```\n```toml\n# other\n```\n\
+                    ```bash\necho 'a';# after quotes\n```\n";
+        assert_eq!(numbers(&shell_comments(Path::new("page"), page)), ["3", "4", "15"]);
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! Checks that published documentation reads right on docs.rs and crates.io. It names no contract by its number alone,
 //! which leads nowhere there, and its Markdown has nothing that works only in rustdoc or in the checkout.
+//! The commands of every page can be pasted.
 
 use super::Report;
 use super::markdown;
 use super::source::{self, Item, Support};
 use super::tidy::read;
+use crate::sh;
 use std::path::Path;
 
 /// The letters with which the numbers of `docs/internals/contracts` begin. V is left out: `V1` and `V2` are also the
@@ -48,6 +50,12 @@ pub(super) fn published(root: &Path) -> Report {
     for page in PAGES.map(Path::new) {
         let text = report.check(read(root, page)).unwrap_or_default();
         report.faults.extend(markdown::faults(page, &text));
+    }
+
+    let tracked = report.check(sh::tracked(root)).unwrap_or_default();
+    for page in tracked.iter().filter(|file| file.extension().is_some_and(|ext| ext == "md")) {
+        let text = read(root, page).unwrap_or_default(); // a deleted page may still be tracked
+        report.faults.extend(markdown::shell_comments(page, &text));
     }
     report
 }
@@ -114,6 +122,7 @@ mod tests {
             .with("docs/guide/service.md", "")
             .with("docs/guide/many-groups.md", "")
             .with("docs/guide/node.md", code)
+            .with("other.md", "```sh\nls # all\n```\n")
             .with_crate("a", &[("lib.rs", "#![doc = include_str!(\"../README.md\")]")])
             .with("crates/a/README.md", code)
             .with_crate("b", &[("lib.rs", "")])
@@ -121,7 +130,7 @@ mod tests {
         let faults = published(planted.root()).faults;
         let places: Vec<_> = faults.iter().filter_map(|fault| fault.split(": ").next()).collect();
         let (a, b) = ("crates/a/README.md", "crates/b/README.md");
-        let expected = format!("{a}:2 {b}:1 {b}:2 README.md:1 docs/guide/node.md:2");
+        let expected = format!("{a}:2 {b}:1 {b}:2 README.md:1 docs/guide/node.md:2 other.md:2");
         assert_eq!(places.join(" "), expected, "{faults:#?}");
     }
 }
