@@ -2,6 +2,7 @@
 
 mod cluster;
 mod conformance;
+mod group_commit;
 mod judged;
 mod mistakes;
 mod services;

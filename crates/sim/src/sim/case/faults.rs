@@ -10,7 +10,8 @@ use oarlock_core::util::random::Random;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Fault {
-    /// Members lose power, between two events or in the middle of a write, one or several at once.
+    /// Members lose power, between two events or in the middle of a write, one or several at once. Leaders are
+    /// also stopped in order while they hold commands back for group commit.
     Crash,
     /// A power cut keeps any part of the unsynced bytes, in any order, torn or mangled. Without this fault it loses
     /// them all.

@@ -8,11 +8,13 @@ use oarlock_wal::testing::{SimDisk, Unsynced};
 use self::features::Features;
 use crate::harness::{self, Loss, Transmission};
 use crate::sim::report::coverage::Situation;
+use crate::sim::report::holds::HoldCounts;
 use crate::sim::report::trace::Trace;
 use crate::sim::workload::DataFile;
 
 pub(crate) mod events;
 pub(crate) mod features;
+mod holds;
 pub(crate) mod process;
 pub(crate) mod refusal;
 pub(crate) mod requests;
@@ -26,6 +28,7 @@ pub(crate) type Context<'a, M> = harness::Context<'a, process::SimProcess<M>>;
 pub(crate) struct Env {
     pub(crate) trace: Trace,
     pub(crate) features: Features,
+    pub(crate) holds: HoldCounts,
     /// The packets of the present step.
     pub(crate) sent: Vec<Transmission>,
 }

@@ -9,10 +9,12 @@ use oarlock_logstore::WalStore;
 use oarlock_membership::{ChangeRequest, Profile, ProposalId};
 
 use super::events::Events;
+use super::holds::HeldCommands;
 use super::requests::draw_profile;
 use super::{Context, Env, Host, Node};
 use crate::harness::{Activity, Admission, CrashPoint, Error, Job, Process, Proposal};
 use crate::sim::report::coverage::Situation;
+use crate::sim::report::holds::HoldEnd;
 use crate::sim::report::states::States;
 use crate::sim::report::trace::Trace;
 use crate::witness::text;
@@ -29,6 +31,7 @@ const MOST_UNSYNCED: usize = 8;
 pub(crate) struct SimProcess<M: StateMachine> {
     pub(crate) admission: Admission,
     pub(crate) events: Events,
+    pub(crate) commands: HeldCommands,
     /// The profile to publish, in runs with all features.
     pub(crate) profile: Option<Profile>,
     /// Whether an event of the disk is scheduled.
@@ -81,6 +84,7 @@ impl<M: StateMachine> SimProcess<M> {
         Self {
             admission,
             events: Events::default(),
+            commands: HeldCommands::default(),
             profile: None,
             is_writing: false,
             is_applying: false,
@@ -114,7 +118,7 @@ impl<M: StateMachine> Process for SimProcess<M> {
     fn notify(node: &mut Node<M>, cx: &mut Context<'_, M>, activity: Activity<'_, Self>) {
         let id = node.id;
         let process = &mut node.process;
-        let Env { trace, features, sent } = &mut *cx.env;
+        let Env { trace, features, sent, .. } = &mut *cx.env;
 
         match activity {
             Activity::Started(recovered) => {
@@ -126,12 +130,16 @@ impl<M: StateMachine> Process for SimProcess<M> {
                 process.profile = features.are_on.then(|| draw_profile(&mut features.random));
             }
             Activity::Polling => node.update_pressure(),
-            Activity::Idle if features.are_on => {
-                let applied_term = node.applied().term;
-                node.process.events.publish(&node.core, applied_term, cx.env, cx.witness);
+            Activity::Idle => {
+                if features.are_on {
+                    let applied_term = node.applied().term;
+                    node.process.events.publish(&node.core, applied_term, cx.env, cx.witness);
+                }
+                node.follow_hold(cx);
             }
             Activity::Ready(effects) => {
                 process.write_times.push((effects.persist.number, trace.now));
+                process.commands.note_appended(&effects.persist.entries, cx.witness);
                 if let Some(change) = effects.now.role {
                     let Vitals { role, term, leader, .. } = change.vitals;
                     trace.log(id, || {
@@ -173,7 +181,7 @@ impl<M: StateMachine> Process for SimProcess<M> {
             Activity::LeadershipChecked { token, term, index } => {
                 process.confirmed.push((process.readers.remove(&token), index.map(|_| term)));
             }
-            Activity::Idle | Activity::SnapshotWritten(_) | Activity::Notice(_) => {}
+            Activity::SnapshotWritten(_) | Activity::Notice(_) => {}
         }
     }
 
@@ -203,6 +211,7 @@ impl<M: StateMachine> Node<M> {
     pub(crate) fn propose_change(&mut self, request: ChangeRequest) -> ProposalId {
         let id = self.propose([Proposal::Change(request)])[0];
         self.process.waiting.insert(id, Caller::Change);
+        self.process.commands.step = Some(HoldEnd::Change);
         id
     }
 
@@ -216,6 +225,7 @@ impl<M: StateMachine> Node<M> {
     fn on_core_event(&mut self, event: Event, trace: &mut Trace) {
         match event {
             Event::Refused { id, error } => {
+                self.process.commands.forget(id);
                 let reply = if error.is_definite() { Reply::Refused } else { Reply::Unknown };
                 self.process.answer(id, reply);
             }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::coverage::Coverage;
+use super::holds::HoldCounts;
 
 /// The counts of a run that passed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,6 +59,7 @@ pub struct Outcome {
     pub healed_in: Duration,
     /// 1 if the remaining members had no majority without removed members that had stopped.
     pub stranded: u64,
+    pub(crate) holds: HoldCounts,
     /// Only in runs with all features.
     pub(crate) coverage: Option<Coverage>,
 }
@@ -94,6 +96,7 @@ impl Outcome {
             replaced,
             healed_in: _,
             stranded,
+            holds,
             coverage,
         } = *self;
 
@@ -121,6 +124,7 @@ impl Outcome {
             ("members replaced after their disks had lost something", replaced),
             ("clusters that needed a removed member (O19)", stranded),
         ];
+        counts.extend(holds.named());
         counts.extend(coverage.into_iter().flat_map(Coverage::named));
         counts
     }

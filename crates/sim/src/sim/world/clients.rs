@@ -105,8 +105,10 @@ impl<M: StateMachine> World<'_, M> {
             let reads = random.within(1..6);
             return self.read(pid, reads);
         }
+
+        let returns = self.holds.draw_returns();
         for _ in 0..random.within(1..4) {
-            self.write(pid);
+            self.write_repeatedly(pid, returns);
         }
     }
 
@@ -161,6 +163,7 @@ impl<M: StateMachine> World<'_, M> {
         self.act(pid, |node, cx| {
             let id = node.propose_command(command, term, cx.witness);
             node.process.waiting.insert(id, caller);
+            node.process.commands.note_proposal(id);
             Ok(id)
         })
     }
@@ -205,6 +208,7 @@ impl<M: StateMachine> World<'_, M> {
                 if self.is_heard(call) {
                     let at = self.clients.time(self.env.trace.now);
                     self.clients.recorder.is_written(call, at, output);
+                    self.call_again(pid, call);
                 }
             }
             (Caller::Command(call), Reply::Refused) => {

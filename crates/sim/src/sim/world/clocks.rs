@@ -78,6 +78,13 @@ impl Clocks {
         self.epoch + self.shows(id, now)
     }
 
+    /// The milliseconds until a member's clock shows `reading`; at least one.
+    pub(super) fn delay_until(&self, id: u64, reading: Duration, now: u64) -> u64 {
+        let tick = self.clocks.get(&id).map_or(TICK, |clock| clock.tick);
+        let left = reading.saturating_sub(self.shows(id, now));
+        (left.as_micros() as u64 * tick).div_ceil(1_000 * TICK).max(1)
+    }
+
     pub(super) fn is_paused(&self, (id, start): ProcessId) -> bool {
         self.pauses.get(&id).is_some_and(|pause| pause.start == start)
     }
@@ -120,9 +127,8 @@ impl<M: StateMachine> World<'_, M> {
     fn await_tick(&mut self, pid: ProcessId) {
         let Some(clock) = self.clocks.clocks.get(&pid.0) else { return };
         let Some(due) = clock.ticker.next() else { return };
-        let left = (due - self.clocks.epoch).saturating_sub(clock.shows(self.env.trace.now));
-        let delay = (left.as_micros() as u64 * clock.tick).div_ceil(1_000 * TICK);
-        self.after(delay.max(1), SimEvent::Tick(pid));
+        let delay = self.clocks.delay_until(pid.0, due - self.clocks.epoch, self.env.trace.now);
+        self.after(delay, SimEvent::Tick(pid));
     }
 
     /// A member looks at its clock, as the node thread does: after a pause at most two ticks are made up for.

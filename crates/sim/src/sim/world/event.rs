@@ -1,5 +1,7 @@
 //! Everything that can be scheduled.
 
+use std::time::Duration;
+
 use oarlock_core::Fetch;
 use oarlock_logstore::LogError;
 use raft::eraftpb::Entry;
@@ -32,6 +34,12 @@ pub(super) enum SimEvent {
     Unreachable(Link),
     /// Clients ask for something.
     ClientCall,
+    /// A caller that was answered writes again, and then so many more times.
+    CallerReturns(ProcessId, u64),
+    /// A leader's clock reaches this reading, until which it holds commands back.
+    HoldEnds(ProcessId, Duration),
+    /// A fault strikes a leader while it holds commands back.
+    InterruptHold(ProcessId),
     /// A read reaches a member. The numbers: the highest index applied anywhere when the client asked, and the call.
     ReadArrives(ProcessId, u64, u64),
     /// The service on a member asks whether the member leads.
@@ -75,6 +83,7 @@ impl SimEvent {
             | Self::RunTask((id, _), _)
             | Self::Fetch((id, _), _)
             | Self::Fetched((id, _), ..)
+            | Self::HoldEnds((id, _), _)
             | Self::ReadArrives((id, _), ..)
             | Self::LeadershipCheck((id, _))
             | Self::ServiceTurn((id, _))
@@ -84,6 +93,8 @@ impl SimEvent {
             Self::Start(_)
             | Self::PowerCut(_)
             | Self::ClientCall
+            | Self::CallerReturns(..)
+            | Self::InterruptHold(_)
             | Self::RepeatRead(..)
             | Self::Resume(_)
             | Self::InjectFault(_)

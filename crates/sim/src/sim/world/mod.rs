@@ -11,6 +11,7 @@ use self::clocks::Clocks;
 use self::connections::Connections;
 use self::disks::Disks;
 use self::event::{ProcessId, SimEvent};
+use self::holds::Holds;
 use self::network::Network;
 use self::operator::Operator;
 use self::queue::Queue;
@@ -21,6 +22,7 @@ use crate::sim::member::features::Features;
 use crate::sim::member::process::SimProcess;
 use crate::sim::member::{Env, Node};
 use crate::sim::report::Outcome;
+use crate::sim::report::holds::HoldCounts;
 use crate::sim::report::trace::Trace;
 use crate::sim::workload::{Services, Setup, Subscribers};
 
@@ -33,6 +35,7 @@ mod connections;
 mod disks;
 mod event;
 mod heal;
+mod holds;
 #[cfg(test)]
 mod lanes;
 mod late_copies;
@@ -84,6 +87,7 @@ struct World<'a, M: StateMachine> {
     subscribers: Option<Box<dyn Subscribers<M>>>,
     services: Option<Box<dyn Services<M>>>,
     operator: Operator,
+    holds: Holds,
     /// Draws the delays of the apply loops.
     appliers: Random,
     /// How long reads of the log take.
@@ -141,7 +145,12 @@ impl<'a, M: StateMachine> World<'a, M> {
             setup,
             config,
             cluster: harness::Cluster::default(),
-            env: Env { trace: Trace::new(lines), features, sent: Vec::new() },
+            env: Env {
+                trace: Trace::new(lines),
+                features,
+                holds: HoldCounts::default(),
+                sent: Vec::new(),
+            },
             ended: None,
             highest_id: case.members.unwrap_or(3),
             case,
@@ -157,6 +166,7 @@ impl<'a, M: StateMachine> World<'a, M> {
             subscribers,
             services,
             operator: Operator::new(seed.named("operator")),
+            holds: Holds::new(seed.named("batches")),
             appliers: seed.named("appliers"),
             readers: seed.named("readers"),
             blackouts: has_blackouts.then_some(blackouts),
@@ -230,6 +240,9 @@ impl<'a, M: StateMachine> World<'a, M> {
             }
             SimEvent::Unreachable((from, to)) => self.notify(from, |node| node.unreachable(to)),
             SimEvent::ClientCall => self.client_call(),
+            SimEvent::CallerReturns(pid, returns) => self.write_repeatedly(pid, returns),
+            SimEvent::HoldEnds(pid, until) => self.end_hold(pid, until),
+            SimEvent::InterruptHold(pid) => self.interrupt_hold(pid),
             SimEvent::ReadArrives(pid, known, call) => self.begin_read(pid, known, call),
             SimEvent::LeadershipCheck(pid) => self.confirm_leadership(pid, None),
             SimEvent::ServiceTurn(pid) => self.run_service(pid),

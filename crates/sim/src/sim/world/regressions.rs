@@ -10,11 +10,12 @@ use oarlock_logstore::LogReader;
 use oarlock_membership::record::ConfChangeTransition;
 use oarlock_membership::{Change, ChangeEntry, UncommittedTail};
 use oarlock_wal::testing::SimDisk;
+use raft::eraftpb::MessageType;
 
 use super::event::SimEvent;
 use super::run::heal_and_check;
 use super::{CLUSTER, World};
-use crate::harness::{Loss, new_member};
+use crate::harness::{Loss, Packet, new_member};
 use crate::sim::member::Member;
 use crate::sim::workload::Setup;
 use crate::sim::workload::history::CheckedHistory;
@@ -268,5 +269,30 @@ fn clocks_stop_drifting_when_the_faults_end() {
         assert!(!are_even(world));
         world.heal();
         assert!(are_even(world));
+    });
+}
+
+#[test]
+fn a_deposed_leader_may_forward_the_commands_that_it_has_held_back() {
+    play("--seed 6 --members 3 --faults none", |world| {
+        world.until(|world| world.leader_node().is_some_and(|it| !it.process.commands.is_empty()));
+        let deposed = world.leader().expect("a leader");
+
+        // The leader's next step is the first append of its successor.
+        let is_put_off = |event: &SimEvent| match event {
+            SimEvent::PacketArrives(sent, _) if sent.to == deposed => !matches!(
+                &sent.packet,
+                Packet::Raft(message) if message.get_msg_type() == MessageType::MsgAppend
+            ),
+            SimEvent::ClientCall | SimEvent::CallerReturns(..) => true,
+            _ => event.concerns() == Some(deposed),
+        };
+        world.hold_until(is_put_off, |world| {
+            world.cluster.node(deposed).is_some_and(|it| !it.leads())
+        });
+
+        assert_eq!(heal_and_check(world), Ok(()));
+        let counts = world.outcome.counts();
+        assert!(counts.contains(&("holds ended by a loss of leadership", 1)), "{counts:?}");
     });
 }

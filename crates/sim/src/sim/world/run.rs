@@ -70,6 +70,7 @@ pub(super) fn heal_and_check<M: StateMachine>(world: &mut World<'_, M>) -> Resul
 
     world.outcome.time = Duration::from_millis(world.env.trace.now);
     world.outcome.healed_in = Duration::from_millis(world.env.trace.now - end);
+    world.outcome.holds = world.env.holds;
     world.outcome.coverage = world.env.features.are_on.then_some(world.env.features.coverage);
     world.outcome.committed = world.cluster.witness.committed();
     world.outcome.trace = world.env.trace.number();

@@ -104,7 +104,8 @@ impl<M: StateMachine> World<'_, M> {
         // After a refusal the operator puts the right data back. Without one, the log has rebuilt the wrong data.
         self.cluster.members.entry(id).and_modify(|member| member.host.data = data);
         self.env.features.coverage.count_if(Situation::DataRebuilt, wrong_data.is_some());
-        self.notify(id, |_| ());
+        let has_group_commit = self.holds.are_on;
+        self.notify(id, |node| node.core.set_group_commit(has_group_commit));
         if self.pid_of(id).is_some() {
             self.start_clock(pid);
             self.start_service(pid);

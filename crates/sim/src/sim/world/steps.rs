@@ -85,6 +85,7 @@ impl<M: StateMachine> World<'_, M> {
             self.send(packet);
         }
         self.schedule_threads(pid);
+        self.await_end_of_hold(pid);
 
         let Some(node) = self.cluster.node_mut(id).or(self.ended.as_mut()) else { return };
         let vitals = node.core.vitals();
