@@ -232,9 +232,9 @@ pub mod wire {
 /// Conformance suites for stores and state machines, a checker of histories, and with feature `wal` a simulated
 /// cluster.
 ///
-/// Call a suite from a `#[test]`: [`log_store`](testing::log_store()), [`snapshot_store`](testing::snapshot_store()) or
-/// [`state_machine`](testing::state_machine()). Each takes a fixture, which makes an instance, crashes it, and reads
-/// its state; [`LogFixture`](testing::LogFixture) has an example.
+/// Call a suite from a `#[test]`: [`log_store`](testing::log_store()), [`snapshot_store`](testing::snapshot_store()),
+/// [`state_machine`](testing::state_machine()) or [`session_store`](testing::session_store()). Each takes a fixture,
+/// which makes an instance, crashes it, and reads its state; [`LogFixture`](testing::LogFixture) has an example.
 ///
 /// [`linearizability`](testing::linearizability) checks what the clients of a whole cluster were told. `sim` runs a
 /// cluster of a [`StateMachine`] in one thread, under faults.
@@ -249,4 +249,6 @@ pub mod testing {
     #[cfg(feature = "wal")]
     pub use oarlock_sim::sim;
     pub use oarlock_sim::{MachineFixture, state_machine, state_machine_checks, witness};
+
+    pub use crate::sessions::conformance::{session_store, session_store_checks};
 }

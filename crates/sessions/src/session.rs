@@ -46,7 +46,8 @@ impl Session {
     }
 
     /// Declares that the request will not be proposed again, because it has its answer or was given up. A request that
-    /// is never finished blocks the session after [`Limits::answers`](crate::Limits::answers) further ones.
+    /// is never finished blocks the session after [`Limits::answers`](crate::Limits::answers) further ones. So if
+    /// a task can be cancelled while it waits for the answer, call this from a guard's `drop`.
     pub fn finish(&mut self, request: &Request) {
         if request.client == self.client {
             self.unfinished.remove(&request.sequence);

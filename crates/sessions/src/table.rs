@@ -28,6 +28,8 @@ pub type Record = ([u8; 16], Bytes);
 /// Changes belong to the transaction that [`end_batch`](oarlock_core::StateMachine::end_batch) commits, so that an
 /// answer is durable exactly if its command is. A batch may consist of such changes alone: begin the transaction here
 /// if none is open. The table is part of what `snapshot` copies and `restore` replaces.
+///
+/// The suite `oarlock_raftnode::testing::session_store` checks an implementation.
 pub trait SessionStore {
     /// Adds a record, or replaces its value, which may be empty.
     ///
@@ -67,9 +69,12 @@ pub enum Refusal {
         /// The highest finished number.
         finished: u64,
     },
-    /// The request is too far beyond the finished ones. Finish earlier requests, and
+    /// The request is too far beyond the oldest one that is not finished, even if that is the only one. Finish it, and
     /// [renew](crate::Session::renew) this one.
-    #[error("a session may have at most {max} requests that are not finished")]
+    #[error(
+        "a session may have at most {max} requests from its oldest unfinished one on: finish that one, whose task may \
+         have been cancelled before it called `finish`"
+    )]
     TooManyAnswers {
         /// See [`Limits::answers`].
         max: u64,

@@ -6,5 +6,6 @@ mod events;
 mod members;
 mod own_data;
 mod restores;
+mod session_stores;
 mod sessions;
 mod waits;
