@@ -64,7 +64,9 @@ pub enum ProposeError {
     /// says why.
     #[error("the node has stopped")]
     Stopped,
-    /// The proposal may have taken effect, may still do so, or may never do so. Read the state before you try again.
+    /// The proposal may have taken effect, may still do so, or may never do so. A read does not settle that: the
+    /// proposal can take effect even after a linearizable read has not found it. So a retry is safe only in a session,
+    /// or if the command has an id by which the state machine recognizes it.
     #[error("outcome unknown: {0}")]
     OutcomeUnknown(Unknown),
 }
@@ -107,6 +109,10 @@ pub enum Busy {
         "the disk is nearly full: free some space; or file descriptors have run out: raise their limit"
     )]
     DiskFull,
+    /// The proposal's deadline passed while it waited in this node, for example for a sync of the log, or for the end
+    /// of a transfer of the leadership. Allow more time.
+    #[error("the deadline passed before the request was appended or sent to the leader")]
+    Deadline,
 }
 
 /// Why this node cannot tell whether a proposal took effect.

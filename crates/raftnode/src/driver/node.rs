@@ -254,7 +254,7 @@ impl Node {
         if self.core.vitals().leader == 0 {
             ProposeError::NoLeader
         } else {
-            ProposeError::Busy(Busy::Requests)
+            ProposeError::Busy(Busy::Deadline)
         }
     }
 }

@@ -159,3 +159,16 @@ fn snapshot_settings_and_limits_change_while_timeouts_do_not() {
     wait_for("compaction", || (node.status().first_index > last).then_some(()));
     assert_eq!(node.propose("four").wait(), Err(ProposeError::TooLarge { bytes: 4, max: 3 }));
 }
+
+#[test]
+fn a_proposal_that_is_never_appended_names_its_deadline_and_no_limit() {
+    let host = super::database::Service::in_memory(config()).found();
+    host.write(1);
+
+    // The deadline may also be noticed while the proposal is in the inbox, and then its outcome is unknown.
+    let refusal = wait_for("a definite refusal", || {
+        let late = host.node().propose_by("late", std::time::Instant::now());
+        late.wait().err().filter(ProposeError::is_definite)
+    });
+    assert_eq!(refusal, ProposeError::Busy(Busy::Deadline));
+}
