@@ -181,6 +181,10 @@ pub trait StateMachine: Send + 'static {
     /// state and outputs must not depend on the batch boundaries. A state machine may also commit earlier, at the
     /// beginning of an `apply`, with the index before that entry.
     ///
+    /// Two mistakes make the state depend on those boundaries. One is an `apply` that reads through another
+    /// transaction, which lacks the batch's earlier entries. The other is to roll the whole transaction back when one
+    /// command is refused, which undoes those entries.
+    ///
     /// # Errors
     /// The node ends with [`NodeError::Apply`](crate::NodeError::Apply). The batch's proposers learn that their outcome
     /// is unknown.
@@ -283,8 +287,8 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// A fingerprint of the present state, by which members are compared
-    /// ([`Config::comparison_interval`](crate::Config::comparison_interval)). Defaults to `None`: the states are not
-    /// compared.
+    /// ([`Config::comparison_interval`](crate::Config::comparison_interval)). Defaults to `None`: the state is not
+    /// compared, and a node with that interval warns of this once.
     ///
     /// This should be as fast as [`snapshot`](Self::snapshot), because no entry is applied meanwhile. The returned
     /// function does the long part on another thread while further entries are applied, which must not change its

@@ -10,7 +10,9 @@ use oarlock_raftnode::membership::check_peer_url;
 use oarlock_raftnode::transport::TcpOptions;
 #[cfg(feature = "tls")]
 use oarlock_raftnode::transport::tls::{Tls, TlsOptions};
-use oarlock_raftnode::{Config, Levels, NodeSetup, SnapshotId, StartMode, StateMachine};
+use oarlock_raftnode::{
+    Config, Levels, NodeBuilder, NodeSetup, SnapshotId, StartMode, StateMachine,
+};
 
 use crate::machine::{self, SessionedMachine};
 use crate::{BackupReport, Call, Error, Handle, Node, Service, backup, migration};
@@ -247,7 +249,7 @@ impl<S: Service> Setup<S> {
                 check_url(url, has_tls)?;
             }
 
-            let node = self.node.config(self.config);
+            let node = self.node.config(self.config).builder(NodeBuilder::for_service);
             let node = match self.tls {
                 // With an `https` URL, only holders of a trusted certificate can ask to join (V5).
                 #[cfg(feature = "tls")]

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 
 use super::apply::handoff::ApplyQueue;
 use super::apply::jobs::ApplyJobs;
+use super::apply::replay::ReplayCheck;
 use super::apply::thread::ApplyLoop;
 use super::disk::hosted::HostedWriter;
 use super::disk::reader::Reader;
@@ -97,6 +98,7 @@ pub struct NodeBuilder {
     url_overrides: UrlOverrides,
     data_dir: Option<PathBuf>,
     ends_at_lost_entries: bool,
+    is_service: bool,
     apply_thread: Option<Spawn>,
 }
 
@@ -137,6 +139,7 @@ impl NodeBuilder {
             data_dir: None,
             apply_thread: None,
             ends_at_lost_entries: false,
+            is_service: false,
         }
     }
 
@@ -263,6 +266,15 @@ impl NodeBuilder {
     #[must_use]
     pub fn apply_thread(mut self, spawn: Spawn) -> Self {
         self.apply_thread = Some(spawn);
+        self
+    }
+
+    /// Compares states as `oarlock-service` needs it (O30): the node checks its replay, compares as a sole member too,
+    /// and does not warn of a missing fingerprint, since a service gives none during an upgrade.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn for_service(mut self) -> Self {
+        self.is_service = true;
         self
     }
 
@@ -444,6 +456,7 @@ impl NodeBuilder {
         shared.configured_urls = self.configured_urls;
         shared.url_overrides = self.url_overrides;
         shared.ends_at_lost_entries = self.ends_at_lost_entries;
+        shared.is_service = self.is_service;
         if !shared.is_hosted {
             shared.membership_check = Some(Box::new(MembershipCheck::new(&recovered, data_dir)?));
             warn_of_unspecified_urls(&shared.configured_urls, &recovered);
@@ -616,6 +629,9 @@ impl NodeParts {
                 .publish(|published| published.summary = core.log_summary().cloned().map(Box::new));
         }
 
+        let replay_check =
+            if shared.is_service { ReplayCheck::find(&*log, &recovered) } else { None };
+
         let mut waiters = Waiters::new(recovered.id, recovered.incarnation);
         waiters.epoch = shared.now();
         waiters.timing =
@@ -637,7 +653,7 @@ impl NodeParts {
         shared.publish_term_ends(&applier);
 
         let (jobs, pulled) = channel();
-        let queue = ApplyQueue::new(
+        let mut queue = ApplyQueue::new(
             pulled,
             Arc::clone(&shared),
             Arc::clone(&waiters),
@@ -645,6 +661,7 @@ impl NodeParts {
             applier,
             &recovered,
         );
+        queue.replay_check = replay_check;
 
         let reader = Reader::new(log, Arc::clone(&shared), Arc::clone(&stop));
         let apply = Some(ApplyJobs::new(jobs, Arc::clone(&shared)));

@@ -76,6 +76,8 @@ pub(crate) struct NodeState {
     pub(crate) keeps_own_data: bool,
     /// Whether a verdict of lost entries ends the node, instead of leaving it in quarantine.
     pub(crate) ends_at_lost_entries: bool,
+    /// See [`NodeBuilder::for_service`](crate::NodeBuilder::for_service).
+    pub(crate) is_service: bool,
     /// `None` for a node without threads, which asks nobody.
     pub(super) membership_check: Option<Box<membership_check::MembershipCheck>>,
     /// See [`StateMachine::session_level`](crate::StateMachine::session_level).
@@ -119,6 +121,8 @@ pub(crate) struct NodeState {
     pub(crate) gate: Mutex<Gate>,
     /// Whether a thread computes a fingerprint of the state.
     pub(crate) takes_fingerprint: AtomicBool,
+    /// Whether a service has applied a command since the last comparison began.
+    pub(crate) has_uncompared_command: AtomicBool,
     /// A snapshot of a leader that was received and that raft has not accepted yet: its id and its length.
     pub(super) received: Mutex<Option<(SnapshotId, u64)>>,
     /// The index of the last snapshot that began to arrive from a leader; 0 if there is none, or it was not stored.
@@ -221,6 +225,7 @@ impl NodeState {
             max_request_bytes: AtomicUsize::new(config.max_request_bytes),
             keeps_own_data: false,
             ends_at_lost_entries: false,
+            is_service: false,
             membership_check: None,
             session_level: AtomicU32::new(0),
             subscribers: Subscribers::default(),
@@ -247,6 +252,7 @@ impl NodeState {
             url_overrides: UrlOverrides::default(),
             gate: Mutex::new(gate),
             takes_fingerprint: AtomicBool::new(false),
+            has_uncompared_command: AtomicBool::new(false),
             received: Mutex::default(),
             incoming_snapshot: AtomicU64::new(0),
             attributes: DesiredAttributes::new(attributes, runtime.now()),

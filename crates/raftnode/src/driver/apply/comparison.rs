@@ -1,6 +1,7 @@
 //! The apply loop's part in comparisons of the members' states (O30).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use oarlock_core::Difference;
 use oarlock_core::util::hex::{Hex, HexList};
@@ -16,6 +17,8 @@ pub(crate) struct FingerprintRequest {
     pub(crate) index: u64,
     /// The machine's level at this entry. It may have risen since, without a step between.
     pub(crate) machine_level: u32,
+    /// If the entry is replayed: the fingerprint that this member had there before its start.
+    pub(crate) before_start: Option<u64>,
 }
 
 impl<R> ApplyQueue<R> {
@@ -24,6 +27,16 @@ impl<R> ApplyQueue<R> {
     pub(super) fn compare(&mut self, by: u64, step: ComparisonStep) {
         let index = self.applier.index();
         let term = self.applier.term();
+        let machine_level = self.machine_level;
+        let request = FingerprintRequest { index, machine_level, before_start: None };
+
+        if matches!(step, ComparisonStep::Begin) {
+            self.shared.has_uncompared_command.store(false, Ordering::Relaxed);
+            if let Some(check) = self.replay_check.take_if(|check| check.index == index) {
+                let before_start = Some(check.fingerprint);
+                self.replay_request = Some(FingerprintRequest { before_start, ..request });
+            }
+        }
         if index <= self.compared {
             return;
         }
@@ -31,8 +44,7 @@ impl<R> ApplyQueue<R> {
         let found = match step {
             ComparisonStep::Begin => {
                 if index > self.applier.state_applied() {
-                    let machine_level = self.machine_level;
-                    self.fingerprint_request = Some(FingerprintRequest { index, machine_level });
+                    self.fingerprint_request = Some(request);
                 }
                 self.fingerprints.begin(index, term, &self.applier.members().cluster)
             }
@@ -63,10 +75,26 @@ impl<R> ApplyQueue<R> {
 }
 
 impl<R> Apply<'_, R> {
-    /// Takes the request of the comparison that was pulled since the last call, if any. Take the fingerprint before
-    /// applying the step that was pulled with it: until then, the state is that of the comparison's entry.
-    pub(crate) const fn take_fingerprint_request(&mut self) -> Option<FingerprintRequest> {
-        self.queue.fingerprint_request.take()
+    /// Takes the next request that was pulled with the last step, if any. Take the fingerprint before applying that
+    /// step: until then, the state is that of the comparison's entry.
+    pub(crate) fn take_fingerprint_request(&mut self) -> Option<FingerprintRequest> {
+        self.queue.replay_request.take().or_else(|| self.queue.fingerprint_request.take())
+    }
+
+    /// Warns once that this member is set to compare its state, and cannot.
+    pub(crate) fn warn_of_no_fingerprint(&mut self) {
+        let shared = &self.queue.shared;
+        let is_expected = shared.is_service || shared.config.comparison_interval.is_zero();
+        if is_expected || self.queue.has_warned_of_no_fingerprint {
+            return;
+        }
+
+        self.queue.has_warned_of_no_fingerprint = true;
+        log::warn!(
+            id:% = Hex(shared.id);
+            "the state is not compared although `comparison_interval` is set, because the state machine gives no \
+             fingerprint: implement `StateMachine::fingerprint`, and forward it in every wrapper"
+        );
     }
 
     pub(crate) const fn shared(&self) -> &Arc<NodeState> {

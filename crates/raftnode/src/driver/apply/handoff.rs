@@ -20,6 +20,7 @@ use oarlock_wire::Payload;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::comparison::FingerprintRequest;
+use super::replay::ReplayCheck;
 use super::steps::Work;
 use crate::driver::inbox::input::Control;
 use crate::driver::requests::backup::BackupRequest;
@@ -118,6 +119,11 @@ pub struct ApplyQueue<R> {
     pub(super) compared: u64,
     /// The last comparison that was pulled and not taken, with the machine's level at its entry.
     pub(super) fingerprint_request: Option<FingerprintRequest>,
+    /// The check of the replay, until its entry is pulled.
+    pub(crate) replay_check: Option<ReplayCheck>,
+    /// The request for that check. A later comparison, which may be pulled with it, must not replace it.
+    pub(super) replay_request: Option<FingerprintRequest>,
+    pub(super) has_warned_of_no_fingerprint: bool,
     /// Whether an [`Apply`] was returned and is not `done`.
     pub(super) open: bool,
     /// Whether the node is stopping, or the queue has reported a failure to it.
@@ -325,6 +331,9 @@ impl<R> ApplyQueue<R> {
             fingerprints: Fingerprints::default(),
             compared: recovered.last_index,
             fingerprint_request: None,
+            replay_check: None,
+            replay_request: None,
+            has_warned_of_no_fingerprint: false,
             open: false,
             ended: false,
             finished: None,

@@ -6,5 +6,6 @@ mod comparison;
 pub(super) mod fingerprint;
 pub(super) mod handoff;
 pub(super) mod jobs;
+pub(super) mod replay;
 mod steps;
 pub(super) mod thread;

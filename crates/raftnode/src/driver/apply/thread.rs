@@ -2,14 +2,15 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 
 use oarlock_core::driver::apply::{Machine, Step};
 use oarlock_core::{Applied, ApplyError, NodeError, StateMachine};
 use oarlock_membership::ProposalId;
 
-use super::fingerprint;
 use super::handoff::{Apply, ApplyQueue};
+use super::{fingerprint, replay};
 use crate::driver::panic_message;
 use crate::driver::requests::waiters::{Lookahead, PER_LOCK};
 use crate::driver::runtime::Work;
@@ -120,11 +121,17 @@ fn apply_steps<S: StateMachine>(
 ) -> Result<(), ApplyError> {
     loop {
         let step = apply.queue.pull_other();
-        if let Some(asked) = apply.take_fingerprint_request() {
+        while let Some(asked) = apply.take_fingerprint_request() {
             end_batch(machine, apply)?; // the fingerprint covers every entry before it
             machine.set_level(asked.machine_level);
-            if let Some(fingerprint) = machine.state.fingerprint() {
-                fingerprint::answer(apply.shared(), asked.index, fingerprint); // all members compare this entry (O30)
+
+            // All members compare this entry (O30).
+            match (machine.state.fingerprint(), asked.before_start) {
+                (Some(own), None) => fingerprint::answer(apply.shared(), asked.index, own),
+                (Some(own), Some(before)) => {
+                    replay::check(apply.shared(), asked.index, own, before)
+                }
+                (None, _) => apply.warn_of_no_fingerprint(),
             }
         }
 
@@ -135,6 +142,9 @@ fn apply_steps<S: StateMachine>(
             let applied = apply_commands(machine, apply, held);
             answer_held(apply.queue, held); // also after an error: these commands have taken effect
             applied?;
+            if apply.shared().is_service {
+                apply.shared().has_uncompared_command.store(true, Ordering::Relaxed);
+            }
         } else {
             return end_batch(machine, apply);
         }

@@ -1,5 +1,6 @@
 //! Begins comparisons of the members' states, and proposes this member's fingerprint (O30).
 
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use oarlock_core::Role;
@@ -43,7 +44,8 @@ struct OwnFingerprint {
 }
 
 impl Node {
-    /// Begins a comparison if one is due, this node leads other members, and the library level supports comparisons.
+    /// Begins a comparison if one is due, this node leads, and the library level supports comparisons. Only a service
+    /// compares as a sole member, and only after a command, so that its next replay has a fingerprint to check.
     pub(super) fn begin_comparison(&mut self, now: Instant) {
         let interval = self.shared.config.comparison_interval;
         if interval.is_zero() || now < self.comparisons.next {
@@ -52,9 +54,10 @@ impl Node {
         self.comparisons.next = self.shared.after(interval); // on followers too, which may lead by then
 
         let is_alone = self.core.cluster().members().count() < 2;
+        let is_useful = !is_alone || self.shared.has_uncompared_command.load(Ordering::Relaxed);
         let leads = self.core.vitals().role == Role::Leader;
         let has_level = self.core.rises().applied().library >= COMPARISON_LEVEL;
-        if leads && !is_alone && has_level {
+        if leads && is_useful && has_level {
             self.propose_step(ComparisonStep::Begin);
         }
     }

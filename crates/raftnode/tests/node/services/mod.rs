@@ -3,6 +3,7 @@
 mod backups;
 mod database;
 mod events;
+mod fingerprints;
 mod members;
 mod own_data;
 mod restores;
