@@ -18,13 +18,22 @@ pub struct Identity {
     pub incarnation: u64,
     /// The URLs for peers, at most 16, so that a member that does not know this one yet can answer.
     pub urls: Vec<String>,
+    is_tentative: bool,
 }
 
 impl Identity {
     /// Member `id` of `cluster`, with incarnation 0 and no URLs.
     #[must_use]
     pub const fn new(id: u64, cluster: u64) -> Self {
-        Self { id, cluster, incarnation: 0, urls: Vec::new() }
+        Self { id, cluster, incarnation: 0, urls: Vec::new(), is_tentative: false }
+    }
+
+    /// Marks the cluster as one that this process only plans, while it may still join another. The members of other
+    /// clusters are then told that it has not joined one yet.
+    #[must_use]
+    pub const fn tentative(mut self) -> Self {
+        self.is_tentative = true;
+        self
     }
 
     /// Sets the number of this run of the member.
@@ -48,7 +57,8 @@ impl Identity {
     /// The dialler belongs to another cluster, expects another member, or has no valid id.
     pub fn check_dialler(&self, cluster: u64, from: u64, to: u64) -> Result<(), Refusal> {
         if cluster != self.cluster {
-            return Err(Refusal::WrongCluster { ours: self.cluster, theirs: cluster });
+            let ours = if self.is_tentative { 0 } else { self.cluster };
+            return Err(Refusal::WrongCluster { ours, theirs: cluster });
         }
         if to != self.id {
             return Err(Refusal::WrongMember { expected: to, actual: self.id });
@@ -102,7 +112,7 @@ impl PeerInfo {
     /// [`Handler::admit`](crate::Handler::admit).
     #[must_use]
     pub fn from_identity(identity: &Identity, hello: Bytes) -> Self {
-        let Identity { id, cluster, incarnation, urls } = identity.clone();
+        let Identity { id, cluster, incarnation, urls, .. } = identity.clone();
         Self { incarnation, urls, hello, ..Self::new(id, cluster) }
     }
 

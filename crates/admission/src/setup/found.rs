@@ -6,6 +6,7 @@ use oarlock_core::bootstrap::{
     Admission, Answer, Boot, Place, Recovered, Unwelcome, check_welcome, has_run,
 };
 use oarlock_membership::Cluster;
+use oarlock_transport::Identity;
 
 use super::log_end::LogEnd;
 use super::peers::{LONG_TIMEOUT, StartingMember};
@@ -106,7 +107,11 @@ impl StartingMember<'_> {
                 Next::Wait(reason, error) => Next::Wait(reason, error),
             })
         };
-        self.rounds(LONG_TIMEOUT).planning(id, &cluster).run(decide).await
+
+        // A cluster that admits this member dials it at once, while it still listens as a founder.
+        let mut rounds = self.rounds(LONG_TIMEOUT).planning(id, &cluster);
+        rounds.identity = rounds.identity.map(Identity::tentative);
+        rounds.run(decide).await
     }
 
     /// Whether a peer may have yet to apply the entries that show an earlier run of this founder. The wait is bounded,

@@ -103,7 +103,7 @@ impl StartingMember<'_> {
                 Err(error @ SetupError::InUse { .. }) if only_joins => return Err(error),
                 Err(error) => error,
             };
-            let Some(reason) = waits::of_failure(&error) else { return Err(error) };
+            let Some(reason) = waits::of_failure(&error, &self.intent) else { return Err(error) };
             reasons.push(format!("{} {reason}", peer.url));
             if matches!(error, SetupError::Unreachable(_)) {
                 silent.push(peer.url.clone());

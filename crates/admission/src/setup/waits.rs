@@ -83,15 +83,22 @@ pub(super) fn without_cluster(peer: &Peer, applicant: Applicant) -> Option<Strin
 }
 
 /// Why a request has failed; `None` if no other peer, and no other round, can change that.
-pub(super) fn of_failure(error: &SetupError) -> Option<String> {
+pub(super) fn of_failure(error: &SetupError, intent: &Intent) -> Option<String> {
     Some(match error {
         SetupError::InUse { .. } => {
             "knows another directory at this URL, and does not replace it".into()
         }
         SetupError::NotInvited { .. } => {
-            "runs a cluster without this member: add the member there (etcdctl member add --learner, or \
-             `add_voter`), unless that peer admits its list and can be restarted with a list that has this URL"
-                .into()
+            let is_library = intent.name == intent.url(); // only the server gives its members names
+            let how = if is_library {
+                "`add_voter`, or `invite` of a service"
+            } else {
+                "etcdctl member add --learner"
+            };
+            format!(
+                "runs a cluster without this member: add the member there ({how}), unless that peer admits its list \
+                 and can be restarted with a list that has this URL"
+            )
         }
         SetupError::NotAdmitted { reason, .. } => {
             format!("runs a cluster, and cannot admit this member now ({reason})")
