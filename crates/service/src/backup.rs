@@ -93,7 +93,7 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
     let (machine, shared) = machine::new::<S>(&place);
 
     if S::VERSION > 0
-        && let Ok(replayed) = migration::dry_run::<S>(&log, &*log.snapshots(), false)
+        && let Ok(replayed) = migration::dry_run(&shared, &log, &*log.snapshots(), false)
     {
         let reached = replayed.cluster.levels().machine;
         shared.is_upgrade.store(reached < S::VERSION, Ordering::Relaxed);
@@ -157,8 +157,8 @@ fn no_data(dir: &Path) -> io::Error {
     refused(dir, ErrorKind::NotFound, "holds no data: try another member's")
 }
 
-pub(crate) fn write(path: &Path, mut backup: Backup) -> io::Result<()> {
-    write_file(path, backup.machine_level(), &mut backup)
+pub(crate) fn write(path: &Path, backup: &mut Backup) -> io::Result<()> {
+    write_file(path, backup.machine_level(), backup)
 }
 
 /// Writes a temporary file and renames it, so that a crash leaves the earlier backup whole.

@@ -29,6 +29,9 @@ use digest::{Detail, digest};
 
 mod dropped;
 pub(crate) use dropped::Findings;
+use dropped::Scope;
+
+mod kinds;
 
 mod nested;
 use nested::Marking;
@@ -103,16 +106,39 @@ pub(crate) struct Stored<'a, T> {
     body: &'a [u8],
 }
 
+/// What a new version makes of a stored command or state (V8).
+#[derive(Default)]
+pub(crate) struct Upgrade {
+    pub(crate) findings: Findings,
+    /// Whether the stored bytes have decoded to two different values.
+    pub(crate) is_unsteady: bool,
+    /// The outermost field around a value that is now written as another kind of value.
+    pub(crate) changed_kind: Option<String>,
+}
+
 impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
-    /// Looks for stored values that `T` does not keep, apart from those of the `removed` fields.
-    pub(crate) fn unread_fields(&self, removed: &[&str]) -> Result<Findings, CodecError> {
-        self.compare(&self.encode(&self.value)?, removed)
+    /// Looks for stored values that `T` does not keep, apart from those of the `removed` fields, and for those that it
+    /// writes in another form.
+    pub(crate) fn upgrade(&self, removed: &[&str]) -> Result<Upgrade, CodecError> {
+        let again = self.encode(&self.value)?;
+        if again == self.body {
+            return Ok(Upgrade::default());
+        }
+        let mut findings = self.compare(&again, removed, Scope::Upgrade)?;
+
+        // This comes after the trials, since a clock that counts seconds may advance during them.
+        let is_unsteady = self.hash_of(self.body) != Some(typed_hash(&self.value)?);
+        if is_unsteady && findings.dropped.is_none() {
+            findings.dropped = self.compare(&again, removed, Scope::Names)?.dropped;
+        }
+        Ok(Upgrade { findings, is_unsteady, changed_kind: kinds::changed(self.body, &again) })
     }
 
     /// Whether it is `other`, and nothing else is stored.
     pub(crate) fn holds_only(&self, other: &T) -> bool {
+        let findings = || self.compare(&self.encode(&self.value)?, &[], Scope::Fields);
         typed_hash(&self.value).ok() == typed_hash(other).ok()
-            && self.unread_fields(&[]).is_ok_and(|findings| findings.dropped.is_none())
+            && findings().is_ok_and(|findings| findings.dropped.is_none())
     }
 
     fn encode(&self, value: &T) -> Result<Vec<u8>, CodecError> {
@@ -127,9 +153,14 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
         }
     }
 
-    fn compare(&self, again: &[u8], removed: &[&str]) -> Result<Findings, CodecError> {
+    fn compare(
+        &self,
+        again: &[u8],
+        removed: &[&str],
+        scope: Scope,
+    ) -> Result<Findings, CodecError> {
         let expected = typed_hash(&self.value)?;
-        Ok(dropped::find(self.body, again, removed, &|bytes| self.hash_of(bytes) == Some(expected)))
+        Ok(dropped::find(self.body, again, removed, scope, expected, &|bytes| self.hash_of(bytes)))
     }
 
     /// The hash of the value that other `bytes` decode to.
@@ -149,7 +180,7 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
         if dropped::has_same_content(self.body, &again) {
             return Ok(());
         }
-        match self.compare(&again, &[])?.dropped {
+        match self.compare(&again, &[], Scope::Fields)?.dropped {
             None if again.len() >= self.body.len() => Ok(()), // it has only gained fields
             field => Err(CodecError::Skipped(field)),
         }
@@ -435,3 +466,5 @@ fn read<T: DeserializeOwned>(bytes: &mut impl Read, is_nested: bool) -> Result<T
 mod data_model;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod upgrade_tests;

@@ -62,9 +62,14 @@ pub enum Error {
     /// running.
     #[error("the command has had no effect: {0}")]
     Refused(ProposeError),
-    /// The command may have taken effect, or may still do so, at most once. Read the state before you retry the
-    /// command.
-    #[error("outcome unknown: {0}; read the state before you retry the command")]
+    /// The command may have taken effect, or may still do so, at most once. A read does not settle that: the command
+    /// can take effect even after a [`read`](crate::Node::read) has not found it. So a retry is safe only if the
+    /// command has an id that `apply` remembers, as
+    /// [the guide](https://github.com/oarlock-rs/oarlock/blob/main/docs/guide/service.md#retries) shows.
+    #[error(
+        "outcome unknown: {0}; the command may take effect even after a read, so retry it only if it has an id that \
+         `apply` remembers"
+    )]
     OutcomeUnknown(Unknown),
     /// An earlier attempt of the command has taken effect, but its answer is lost. The answer was longer than 16 KiB,
     /// or does not survive a round trip through serde.

@@ -13,7 +13,7 @@ use oarlock_raftnode::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::{self, CodecError, Form, Logged, Stored};
+use crate::codec::{self, CodecError, Form, Logged, Stored, Upgrade};
 use crate::migration::Versions;
 use crate::view::{CloneCheck, View};
 use crate::waits::Waits;
@@ -21,6 +21,8 @@ use crate::{Entry, Service};
 
 const ADVICE: &str =
     "start a program that reads it, and check `Service::VERSION` and `Service::version`";
+const UNSTEADY: &str = "decodes to another value each time. Look for a default that reads a clock or is random, which \
+    also gives each member another state, and for a hash map or set that is written as one text";
 const POISONED: &str = "`apply` has panicked before";
 
 /// No limit in bytes: answers differ in length between versions, so members would forget a session, and refuse its
@@ -43,11 +45,20 @@ pub(crate) struct Shared<S> {
     pub(crate) version_at_start: AtomicU32,
     pub(crate) waits: Waits,
     pub(crate) clone_check: Arc<CloneCheck>,
+    /// `None` in a simulation, which starts members all the time, and reports mistakes by its result.
+    pub(crate) warnings: Option<Arc<UpgradeWarnings>>,
+}
+
+/// The warnings that a start logs once, although it reads its data several times.
+#[derive(Default)]
+pub(crate) struct UpgradeWarnings {
+    has_named_unsteady: AtomicBool,
+    has_named_kind: AtomicBool,
 }
 
 /// The state machine of a member before its first entry, and what it shares. Temporary files go to `dir`.
 pub(crate) fn new<S: Service>(dir: &Path) -> (SessionedMachine<S>, Arc<Shared<S>>) {
-    let machine = Machine::new(dir);
+    let machine = Machine::with_warnings(dir, Some(Arc::default()));
     let shared = Arc::clone(&machine.shared);
     (SessionedMachine::new(machine), shared)
 }
@@ -65,7 +76,17 @@ pub(crate) struct Machine<S> {
 }
 
 impl<S: Service> Machine<S> {
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn new(dir: &Path) -> Self {
+        Self::with_warnings(dir, None)
+    }
+
+    /// A machine that only reads commands, and writes no snapshot. It shares the warnings of the `member`.
+    pub(crate) fn for_dry_run(member: &Shared<S>) -> Self {
+        Self { is_dry_run: true, ..Self::with_warnings(Path::new(""), member.warnings.clone()) }
+    }
+
+    fn with_warnings(dir: &Path, warnings: Option<Arc<UpgradeWarnings>>) -> Self {
         let shared = Arc::new(Shared {
             state: RwLock::default(),
             versions: Arc::new(Versions::of::<S>()),
@@ -73,6 +94,7 @@ impl<S: Service> Machine<S> {
             version_at_start: AtomicU32::new(0),
             waits: Waits::default(),
             clone_check: Arc::default(),
+            warnings,
         });
         Self {
             shared,
@@ -108,9 +130,13 @@ impl<S: Service> Machine<S> {
             return Ok(false);
         }
 
-        let findings = stored.unread_fields(S::REMOVED_FIELDS)?;
-        let Some(field) = findings.dropped else { return Ok(findings.has_alias) };
-        Err(format!(
+        let upgrade = stored.upgrade(S::REMOVED_FIELDS)?;
+        let Some(field) = &upgrade.findings.dropped else {
+            self.warn_of_upgrade(what, stored.writer, &upgrade);
+            return Ok(upgrade.findings.has_alias);
+        };
+
+        let mut reason = format!(
             "version {} would drop the field `{field}`, in which {what} of version {} has a value, or a part of that \
              value. Until the version rises, the earlier program still starts. If the field was renamed, keep its \
              stored name with `#[serde(rename)]`, or add an `alias` if no old member has to read it. If its values are \
@@ -118,8 +144,35 @@ impl<S: Service> Machine<S> {
              more version, with a migration in `Service::MIGRATIONS`",
             S::VERSION,
             stored.writer
-        )
-        .into())
+        );
+        if upgrade.is_unsteady {
+            reason = format!("{reason}. No `alias` is recognized as long as {what} {UNSTEADY}");
+        }
+        Err(reason.into())
+    }
+
+    fn warn_of_upgrade(&self, what: &str, writer: u32, upgrade: &Upgrade) {
+        let Some(warnings) = &self.shared.warnings else { return };
+        let own = S::VERSION;
+
+        if upgrade.is_unsteady && !warnings.has_named_unsteady.swap(true, Ordering::Relaxed) {
+            log::warn!(
+                "version {own} cannot check that it keeps every stored value, because {what} of version {writer} \
+                 {UNSTEADY}"
+            );
+        }
+
+        if let Some(field) = &upgrade.changed_kind
+            && !warnings.has_named_kind.swap(true, Ordering::Relaxed)
+        {
+            log::warn!(
+                "in {what} of version {writer}, version {own} writes {} as another kind of value, which the earlier \
+                 program may not read. A rollback then fails after the next snapshot, and old members end at such a \
+                 snapshot or command. To avoid that, keep the type, and add a new field or command beside it: see the \
+                 documentation of `Service`",
+                if field.is_empty() { "a value".into() } else { format!("a value in `{field}`") }
+            );
+        }
     }
 
     /// Warns once if the state skips a version that may have had a migration (V12). The writer's version does not show

@@ -6,7 +6,6 @@
 //! A program has to name the migration that it removes. Nothing in an old state says that a later version had one. To
 //! refuse every state that is two versions behind would stop programs that have never had a migration.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU32};
@@ -139,19 +138,23 @@ pub(crate) fn check_upgrade<S: Service>(
         return Ok(());
     }
 
-    match dry_run::<S>(log, &*log.snapshots(), true) {
+    match dry_run(shared, log, &*log.snapshots(), true) {
         Err(ReplayError::Start(StartError::Restore(source))) => Err(source),
         Err(ReplayError::Apply(NodeError::Apply { index, source })) => {
             Err(format!("at entry {index}, {source}").into())
         }
         Err(_) => Ok(()), // the start reports what is wrong with the log itself
-        Ok(_) => check_retained::<S>(log, reached.machine),
+        Ok(_) => check_retained(shared, log, reached.machine),
     }
 }
 
 /// Checks the commands of the `reached` version that the snapshot covers, since a lagging member may still get them.
-fn check_retained<S: Service>(log: &WalStore, reached: u32) -> Result<(), ApplyError> {
-    let machine = Machine::<S>::new(Path::new(""));
+fn check_retained<S: Service>(
+    shared: &Shared<S>,
+    log: &WalStore,
+    reached: u32,
+) -> Result<(), ApplyError> {
+    let machine = Machine::for_dry_run(shared);
     let state = log.state()?;
     let reader = log.reader();
 
@@ -183,12 +186,12 @@ fn check_retained<S: Service>(log: &WalStore, reached: u32) -> Result<(), ApplyE
 
 /// Reads a stopped member's snapshot and commands, and applies none.
 pub(crate) fn dry_run<S: Service>(
+    shared: &Shared<S>,
     log: &dyn LogStore,
     snapshots: &dyn SnapshotStore,
     is_upgrade: bool,
 ) -> Result<Replayed<SessionedMachine<S>>, ReplayError> {
-    let mut machine = Machine::<S>::new(Path::new("")); // it writes no snapshot
-    machine.is_dry_run = true;
+    let machine = Machine::for_dry_run(shared);
     machine.shared.is_upgrade.store(is_upgrade, Relaxed);
     replay(log, snapshots, SessionedMachine::new(machine), UncommittedTail::Keep)
 }

@@ -1,17 +1,20 @@
 //! [`Node`]: a running member of a service.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use oarlock_raftnode::sessions::Outcome;
-use oarlock_raftnode::{Bytes, NodeHandle, ReadError, Subscription, WaitError};
+use oarlock_raftnode::{
+    Backup, Bytes, NodeHandle, ReadError, SnapshotView, Subscription, WaitError,
+};
 
 use crate::codec::{self, CodecError};
 use crate::machine::Shared;
 use crate::proposer::Proposer;
+use crate::view::UNFAITHFUL_CLONE;
 use crate::{Call, Ending, Error, Read, Service, Setup, backup, migration};
 
 /// Twice the node's default request timeout, so that a second attempt to open a session fits.
@@ -78,12 +81,12 @@ impl<S: Service> Node<S> {
     /// A command takes effect at most once, and exactly once if it is answered. The member retries it when the leader
     /// changes, and holds it back until all members have its [version](Service::version). The
     /// [timeout](Self::with_timeout) limits both the retries and that wait. Commands that are in progress together take
-    /// effect in any order.
+    /// effect in any order. Dropping the call, as a cancelled handler does, does not withdraw the command.
     ///
     /// # Errors
-    /// After [`Error::OutcomeUnknown`] the command may have taken effect; after an error that [is
-    /// definite](Error::is_definite) it has not. New commands are refused at once while 64 MiB of commands are in
-    /// progress. Each command counts as its size plus 256 bytes.
+    /// After [`Error::OutcomeUnknown`] the command may take effect, even after a read has not found it. After an error
+    /// that [is definite](Error::is_definite) it never does. New commands are refused at once while 64 MiB of commands
+    /// are in progress. Each command counts as its size plus 256 bytes.
     pub fn propose(&self, command: S::Command) -> Call<S::Output> {
         match (codec::encode_command::<S>(&command), self.fence) {
             (Ok((data, version)), None) => {
@@ -103,8 +106,10 @@ impl<S: Service> Node<S> {
         Read { node: self.clone(), confirmation, look: Some(look) }
     }
 
-    /// Reads this member's state at once, even without a majority. The state may be outdated by any amount. Just after
-    /// a start, it is the state of the last snapshot, or the initial state.
+    /// Reads this member's state without asking the others, and so even without a majority. The state may be outdated
+    /// by any amount. Just after a start, it is the state of the last snapshot, or the initial state.
+    ///
+    /// The call blocks its thread while `apply` runs. If that can take long, keep the call off an executor's threads.
     ///
     /// # Errors
     /// [`Error::Panicked`], if `apply` has left the state half changed; [`Error::Read`] in quarantine.
@@ -162,10 +167,32 @@ impl<S: Service> Node<S> {
         let path = crate::setup::anchored(path.into());
         self.spawn(move |node| {
             node.read(|_| ()).wait()?;
-            let view = node.handle().backup(node.timeout).wait();
-            let view = view.map_err(|error| node.or_end(Error::Wait(error)))?;
-            backup::write(&path, view).map_err(|source| Error::Backup { op: "write", path, source })
+
+            let clone_check = &node.shared().clone_check;
+            let may_be_of_clone = !clone_check.has_failed();
+            let first = node.write_backup(&path);
+            let may_be_discarded = may_be_of_clone && clone_check.has_failed();
+            if first.is_ok() || !may_be_discarded {
+                return first.map(drop);
+            }
+
+            // This attempt encodes the state itself (V4). If that has a fault, the clone was not to blame.
+            if node.write_backup(&path)?.fault().is_none() {
+                log::warn!("{UNFAITHFUL_CLONE}");
+            }
+            Ok(())
         })
+    }
+
+    fn write_backup(&self, path: &Path) -> Result<Backup, Error> {
+        let view = self.handle().backup(self.timeout).wait();
+        let mut view = view.map_err(|error| self.or_end(Error::Wait(error)))?;
+        backup::write(path, &mut view).map_err(|source| Error::Backup {
+            op: "write",
+            path: path.to_owned(),
+            source,
+        })?;
+        Ok(view)
     }
 
     /// Subscribes to changes of the leader, the members and their connections, and to two alarms:

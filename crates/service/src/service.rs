@@ -26,30 +26,38 @@ use serde::de::DeserializeOwned;
 /// one is not stored for a retry, and so can get [lost](crate::Error::Answer). In commands and answers, use a plain
 /// `Value` or an enum of your own.
 ///
+/// A snapshot holds only what serde writes. A field with `#[serde(skip_serializing)]` or `skip` is lost at a restart,
+/// on all members alike, and nothing but `simulate` reports that. So skip only what [`after_load`](Self::after_load)
+/// rebuilds. To hide a field from your clients, give their responses a type of their own.
+///
 /// A command may nest structs, collections and enums 96 levels deep, and a state 127 levels. No snapshot is taken of a
 /// deeper state, which is reported by the same event.
 ///
 /// # Versions
 ///
 /// Members are upgraded one by one, and old commands stay in the log. So a command, once proposed, has to keep its
-/// effect for ever, and the initial state must stay the same. Raise [`VERSION`](Self::VERSION) for each of these
-/// changes:
+/// effect for ever, and the initial state must stay the same. That also holds for the fix of a bug in `apply`. Raise
+/// [`VERSION`](Self::VERSION) for each of these changes:
 ///
 /// - **A new command.** Add a variant.
 /// - **A new field in a command.** Give it `#[serde(default)]`. Old members do not see it, so
 ///   [`version`](Self::version) must return the new version whenever the field differs from its default.
 /// - **A new field in the state.** Give it `#[serde(default)]`. Only commands of the new version, or a migration, may
-///   change it.
+///   change it. The default must not read a clock or be random.
 /// - **A changed rule.** Keep both rules, and choose by [`Entry::version`] in [`apply_at`](Self::apply_at).
 /// - **A renamed field or variant.** Keep the stored name, with `#[serde(rename = "old")]`. An `alias` reads the old
 ///   name but writes the new one, which old members do not know.
+/// - **A changed type.** Old members have to read what the new type writes. They do for a wider integer up to 64 bits,
+///   while the values fit. They do not for another kind of value, as from `u64` to `u128`, a float or a decimal, or
+///   from a tuple variant to a struct variant. For those, add a new command, or a new field and a migration.
 /// - **A removed field.** List it in [`REMOVED_FIELDS`](Self::REMOVED_FIELDS).
 /// - **A new structure of the state.** Add one of the [`MIGRATIONS`](Self::MIGRATIONS).
 /// - **A migration that is no longer needed.** Replace it by [`REMOVED_MIGRATION`](Self::REMOVED_MIGRATION).
 ///
-/// A new version that would drop a stored value [does not start](crate::Error::Upgrade). A member ends if it meets an
-/// unknown field in data of its own version, because that shows that `VERSION` was not raised. `simulate_upgrade`
-/// (feature `testing`) finds the other mistakes.
+/// A new version that would drop a stored value [does not start](crate::Error::Upgrade), unless your own code or
+/// `#[serde(other)]` converts the value. One that writes a stored value as another kind of value logs a warning. A
+/// member ends if it meets an unknown field in data of its own version, because that shows that `VERSION` was not
+/// raised. `simulate_upgrade` (feature `testing`) finds the other mistakes.
 ///
 /// ```
 /// use oarlock_service::Service;
@@ -101,6 +109,9 @@ use serde::de::DeserializeOwned;
 /// `VecDeque`, `LinkedList`, slices and tuples. A member takes part only while its `VERSION` equals the cluster's
 /// version.
 ///
+/// A restarted member also compares the state that it replays with its own last hash in the log, and logs an error if
+/// they differ. For that, a sole member takes the hash too, if it has applied a command since the last one.
+///
 /// # Large states
 ///
 /// A snapshot blocks commands while the state is traversed once and cloned. Another thread then encodes the copy,
@@ -111,8 +122,8 @@ use serde::de::DeserializeOwned;
 /// [`StateMachine::keeps_own_data`](oarlock_raftnode::StateMachine::keeps_own_data).
 ///
 /// A clone must keep its value while commands change the original. So change a value in an `Arc` by `Arc::make_mut`,
-/// and never through a `Mutex`, an `RwLock` or an atomic. A member that notices such a change discards that snapshot or
-/// backup with a warning. From then on, its commands wait while the state is encoded.
+/// and never through a `Mutex`, an `RwLock` or an atomic. A member that notices such a change takes that snapshot or
+/// backup again, with a warning. From then on, its commands wait while the state is encoded.
 pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The commands that callers propose. An encoded command may be up to 8 MiB long.
     type Command: Serialize + DeserializeOwned;

@@ -32,11 +32,11 @@ const MAX_SPOOLED_IN_MEMORY: usize = 4 << 20;
 /// An encoded state, and what is wrong with it.
 type Encoded = io::Result<(SpooledTempFile, Option<CodecError>)>;
 
-/// The node logs it as the cause of the discarded snapshot, and a backup returns it.
-const UNFAITHFUL_CLONE: &str = "a snapshot or backup of a clone did not have the state's value, so it is discarded. \
-    From now on, commands wait while the state itself is encoded. To avoid that wait, let `Clone` copy everything that \
-    commands change: look for an `Arc` around a `Mutex`, an `RwLock` or an atomic. If the next snapshot reports a \
-    value that changes when it is loaded, that value is the cause instead";
+/// The node logs it as the cause of the discarded snapshot, and a backup when its second attempt has succeeded.
+pub(crate) const UNFAITHFUL_CLONE: &str = "a snapshot or backup of a clone did not have the state's value, so it is \
+    discarded. From now on, commands wait while the state itself is encoded. To avoid that wait, let `Clone` copy \
+    everything that commands change: look for an `Arc` around a `Mutex`, an `RwLock` or an atomic. If the next \
+    snapshot reports a value that changes when it is loaded, that value is the cause instead";
 
 /// What a member's views need to know about its state, without keeping the state in memory.
 #[derive(Default)]
@@ -44,6 +44,13 @@ pub(crate) struct CloneCheck {
     /// Counts the changes of the state, before each begins.
     pub(crate) changes: AtomicU64,
     has_failed: AtomicBool,
+}
+
+impl CloneCheck {
+    /// Whether a view was discarded, so that later ones encode the state itself.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed.load(SeqCst)
+    }
 }
 
 /// A snapshot, which is written once.
@@ -90,7 +97,7 @@ fn encode<S: Service>(
     let mut spool = tempfile::spooled_tempfile_in(MAX_SPOOLED_IN_MEMORY, dir);
     let check = Arc::clone(&shared.clone_check);
     let state = shared.state.read().map_err(|_| io::Error::other("`apply` has panicked"))?;
-    if check.has_failed.load(SeqCst) {
+    if check.has_failed() {
         let locked = Locked { state, _copying: copying };
         let verdict = codec::write_state(locked, None, form, &mut spool)?;
         return Ok((spool, verdict.err()));

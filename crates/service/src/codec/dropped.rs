@@ -5,7 +5,7 @@
 //! then tried: its value is replaced, and if the result decodes to the same as before, nothing has read the field.
 //!
 //! A number that a narrower float rounds, and an element that a set merges with another, are tried in the same way: the
-//! stored value is replaced by the one that has come back.
+//! stored value is replaced by the one that has come back. So are the keys that a map merges.
 
 use std::collections::{HashMap, HashSet};
 
@@ -20,8 +20,20 @@ const REPLACEMENT: &[u8] = b"\xa8\0oarlock";
 /// Each trial decodes the whole value. Suspects with the same name, in structs with the same fields, share one.
 const MAX_TRIALS: usize = 256;
 
-/// How many new fields of a struct are considered as the new name of a stored one.
+/// How many new fields of a struct are considered as the new name of a stored one, and how many lost keys of a map are
+/// tried.
 const MAX_NEW_NAMES: usize = 16;
+
+/// What a search looks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// Fields that are not read, and values that are not kept whole.
+    Fields,
+    /// Also keys of a map that merge.
+    Upgrade,
+    /// Fields whose names the new encoding lacks. If the same bytes decode to different values, trials show nothing.
+    Names,
+}
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Findings {
@@ -63,20 +75,25 @@ fn unordered_hash(rest: &mut &[u8]) -> Option<u64> {
 }
 
 /// Compares `stored` with `again`, the encoding of what it decodes to. Both must be nested within the limit.
-/// `decodes_the_same` tells whether other bytes decode to the same value as `stored`.
+/// `hash_of` hashes the value that other bytes decode to, and `expected` is the hash for `stored`.
 pub(crate) fn find(
     stored: &[u8],
     again: &[u8],
     removed: &[&str],
-    decodes_the_same: &dyn Fn(&[u8]) -> bool,
+    scope: Scope,
+    expected: u64,
+    hash_of: &dyn Fn(&[u8]) -> Option<u64>,
 ) -> Findings {
     let mut search = Search {
         stored,
         again,
         removed,
-        decodes_the_same,
+        scope,
+        expected,
+        hash_of,
         trials: HashMap::new(),
         value_trials: HashSet::new(),
+        map_trials: HashMap::new(),
         field: None,
         findings: Findings::default(),
     };
@@ -94,11 +111,15 @@ struct Search<'a> {
     stored: &'a [u8],
     again: &'a [u8],
     removed: &'a [&'a str],
-    decodes_the_same: &'a dyn Fn(&[u8]) -> bool,
+    scope: Scope,
+    expected: u64,
+    hash_of: &'a dyn Fn(&[u8]) -> Option<u64>,
     /// Whether a field is read, by its key and the keys of its struct in both encodings.
     trials: HashMap<(&'a [u8], [u64; 2]), bool>,
     /// The values that were tried, by their outermost field, their new key and their markers.
     value_trials: HashSet<([&'a [u8]; 2], [u8; 2])>,
+    /// Whether the keys of a map merge, by its keys in both encodings.
+    map_trials: HashMap<[u64; 2], bool>,
     /// The key of the outermost field around the value that is being compared.
     field: Option<&'a [u8]>,
     findings: Findings,
@@ -118,13 +139,20 @@ impl<'a> Search<'a> {
             return Some(());
         }
 
+        let whole = [stored, again];
         match (token(&mut stored)?, token(&mut again)) {
             (Token::Array(len), other) => (0..len).try_for_each(|_| {
                 let other = matches!(other, Some(Token::Array(_))).then(|| split_value(&mut again));
                 self.compare(split_value(&mut stored)?, other.flatten().unwrap_or_default())
             }),
             (Token::Map(len), Some(Token::Map(other))) => {
-                self.compare_maps(&pairs(stored, len)?, &pairs(again, other)?)
+                let mut stored = pairs(stored, len)?;
+                let again = pairs(again, other)?;
+                if self.do_keys_merge(whole, &stored, &again) {
+                    self.note_dropped(self.outer_name());
+                    stored = split_by_key(&stored, &again).0; // if that is declared, the other pairs may go
+                }
+                self.compare_maps(&stored, &again)
             }
             (Token::Map(len), _) => self.compare_maps(&pairs(stored, len)?, &[]),
             _ => Some(()),
@@ -162,9 +190,8 @@ impl<'a> Search<'a> {
         if let Token::Text(name) = token(&mut &*key)?
             && !self.is_read((key, value), shapes, !added.is_empty())
         {
-            if !kind.is_empty() && !self.is_removed(name) {
-                let name = String::from_utf8_lossy(name).escape_debug().collect();
-                self.findings.dropped.get_or_insert(name);
+            if !kind.is_empty() {
+                self.note_dropped(name);
             }
             return Some(());
         }
@@ -183,6 +210,53 @@ impl<'a> Search<'a> {
         self.removed.iter().any(|removed| removed.as_bytes() == name)
     }
 
+    fn note_dropped(&mut self, name: &[u8]) {
+        if !self.is_removed(name) {
+            self.findings.dropped.get_or_insert_with(|| printable(name));
+        }
+    }
+
+    fn outer_name(&self) -> &'a [u8] {
+        self.field.map_or(b"", name_of)
+    }
+
+    /// Whether a map has come back shorter because several of its keys decode to one. `whole` are both maps.
+    ///
+    /// A struct that has lost a field is shorter too, and so is a map that the program filters. But those have a pair
+    /// that is not read.
+    fn do_keys_merge(
+        &mut self,
+        whole: [&'a [u8]; 2],
+        stored: &[Pair<'a>],
+        again: &[Pair<'a>],
+    ) -> bool {
+        if self.scope != Scope::Upgrade || again.len() >= stored.len() {
+            return false;
+        }
+        let shapes = [shape(stored), shape(again)];
+        if let Some(do_merge) = self.map_trials.get(&shapes) {
+            return *do_merge;
+        }
+        if self.map_trials.len() == MAX_TRIALS {
+            return false;
+        }
+
+        let do_merge = self.decodes_the_same_with(whole[0], whole[1]) // otherwise it is a wrong counterpart
+            && self.is_each_read(whole[0], &split_by_key(stored, again).1);
+        self.map_trials.insert(shapes, do_merge);
+        do_merge
+    }
+
+    /// Whether each of these pairs, alone in place of their `map`, gives another value than no pair at all.
+    fn is_each_read(&self, map: &'a [u8], pairs: &[Pair<'a>]) -> bool {
+        let [empty, single] = [0, 1].map(|len| [Marker::FixMap(len).to_u8()]);
+        let of_empty = self.hash_with(map, &empty);
+        pairs.iter().take(MAX_NEW_NAMES).all(|(key, value)| {
+            let of_pair = self.hash_with(map, &[&single, *key, *value].concat());
+            of_pair.is_some() && of_pair != of_empty
+        })
+    }
+
     /// Whether less has come back of a stored value, and decoding that makes no difference. `new_key` tells apart the
     /// fields that may be an alias's.
     fn is_lost(&mut self, stored: &'a [u8], again: &'a [u8], new_key: &'a [u8]) -> bool {
@@ -191,25 +265,25 @@ impl<'a> Search<'a> {
             (Some(Token::Other), Some(Token::Other)) => is_rounded(stored, again),
             _ => false,
         };
-        let name = match self.field.and_then(|mut key| token(&mut key)) {
-            Some(Token::Text(name)) => name,
-            _ => b"",
-        };
+        let name = self.outer_name();
 
         let may_try = is_less && !self.is_removed(name) && self.value_trials.len() < MAX_TRIALS / 4;
         if may_try {
             let is_untried = self.value_trials.insert(([name, new_key], [stored[0], again[0]]));
             if is_untried && self.decodes_the_same_with(stored, again) {
-                self.findings.dropped =
-                    Some(String::from_utf8_lossy(name).escape_debug().collect());
+                self.note_dropped(name);
             }
         }
         self.findings.dropped.is_some()
     }
 
     fn decodes_the_same_with(&self, value: &'a [u8], replacement: &[u8]) -> bool {
+        self.hash_with(value, replacement) == Some(self.expected)
+    }
+
+    fn hash_with(&self, value: &'a [u8], replacement: &[u8]) -> Option<u64> {
         let start = value.as_ptr().addr() - self.stored.as_ptr().addr();
-        (self.decodes_the_same)(
+        (self.hash_of)(
             &[&self.stored[..start], replacement, &self.stored[start + value.len()..]].concat(),
         )
     }
@@ -222,12 +296,31 @@ impl<'a> Search<'a> {
             return true;
         }
 
-        let is_read = !self.decodes_the_same_with(value, REPLACEMENT);
-        self.findings.has_alias |=
-            is_read && has_new_field && !self.again.windows(key.len()).any(|window| window == key);
+        // Names are counted, since another struct may have a field of this name, and a set may have another order.
+        let count = |bytes: &[u8]| bytes.windows(key.len()).filter(|window| *window == key).count();
+        let is_read = match self.scope {
+            Scope::Fields | Scope::Upgrade => !self.decodes_the_same_with(value, REPLACEMENT),
+            Scope::Names => count(self.again) >= count(self.stored),
+        };
+        self.findings.has_alias |= is_read && has_new_field && count(self.again) == 0;
         self.trials.insert((key, shapes), is_read);
         is_read
     }
+}
+
+/// The text of a key; empty if the key is no text.
+pub(super) fn name_of(mut key: &[u8]) -> &[u8] {
+    if let Some(Token::Text(name)) = token(&mut key) { name } else { b"" }
+}
+
+pub(super) fn printable(name: &[u8]) -> String {
+    String::from_utf8_lossy(name).escape_debug().collect()
+}
+
+/// The `stored` pairs whose keys `again` has, and the others.
+fn split_by_key<'a>(stored: &[Pair<'a>], again: &[Pair<'a>]) -> (Vec<Pair<'a>>, Vec<Pair<'a>>) {
+    let kept: HashSet<_> = again.iter().map(|(key, _)| *key).collect();
+    stored.iter().partition(|(key, _)| kept.contains(key))
 }
 
 /// A hash of a map's keys, in any order.
@@ -258,7 +351,7 @@ fn pairs(mut rest: &[u8], len: u64) -> Option<Vec<Pair<'_>>> {
 }
 
 /// Takes one value, with all that it contains.
-fn split_value<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(super) fn split_value<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let all = *rest;
     let mut missing = 1_u64;
     while missing > 0 {
@@ -273,7 +366,7 @@ fn split_value<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Token<'a> {
+pub(super) enum Token<'a> {
     Nil,
     Text(&'a [u8]),
     Bytes(&'a [u8]),
@@ -290,7 +383,7 @@ impl Token<'_> {
     }
 }
 
-fn token<'a>(rest: &mut &'a [u8]) -> Option<Token<'a>> {
+pub(super) fn token<'a>(rest: &mut &'a [u8]) -> Option<Token<'a>> {
     fn take<'a>(rest: &mut &'a [u8], len: u64) -> Option<&'a [u8]> {
         rest.split_off(..usize::try_from(len).ok()?)
     }

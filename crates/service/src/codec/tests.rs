@@ -275,11 +275,8 @@ fn a_fingerprint_ignores_the_order_of_hashes_and_keeps_its_value() {
     assert_eq!(fingerprint(&Some(7_u8)).ok(), fingerprint(&7_i64).ok(), "they are stored alike");
 }
 
-/// What a program with the type `T` finds in a stored value, which is given as JSON.
-fn findings<T: Serialize + DeserializeOwned>(
-    json: &str,
-    removed: &[&str],
-) -> (Option<String>, bool) {
+/// What a program with the type `T` makes of a stored value, which is given as JSON.
+pub(super) fn upgrade<T: Serialize + DeserializeOwned>(json: &str, removed: &[&str]) -> Upgrade {
     let stored: serde_json::Value = serde_json::from_str(json).expect("JSON");
     let body = &encode(Vec::new(), &stored).expect("it encodes");
     let stored = Stored::<T> {
@@ -289,7 +286,14 @@ fn findings<T: Serialize + DeserializeOwned>(
         is_nested: false,
         body,
     };
-    let Findings { dropped, has_alias } = stored.unread_fields(removed).expect("it encodes");
+    stored.upgrade(removed).expect("it encodes")
+}
+
+fn findings<T: Serialize + DeserializeOwned>(
+    json: &str,
+    removed: &[&str],
+) -> (Option<String>, bool) {
+    let Findings { dropped, has_alias } = upgrade::<T>(json, removed).findings;
     (dropped, has_alias)
 }
 

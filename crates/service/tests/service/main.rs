@@ -11,6 +11,8 @@ mod nesting;
 mod own_data;
 mod processes;
 mod removed_migrations;
+mod replays;
+mod reports;
 mod rescue;
 mod shared_clones;
 mod simulation;
@@ -20,6 +22,7 @@ mod strangers;
 mod support;
 #[cfg(feature = "tls")]
 mod tls;
+mod upgrade_warnings;
 mod upgrades;
 mod versions;
 mod waits;

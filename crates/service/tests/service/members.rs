@@ -6,6 +6,7 @@ use oarlock_service::raftnode::WalOptions;
 use oarlock_service::raftnode::bootstrap::is_initialised;
 use oarlock_service::{Error, Node};
 
+use crate::reports;
 use crate::support::{BOUND, Sites, Tally, fails, impatient, leader, started, total, until};
 use crate::versions::{New, NewCommand};
 
@@ -249,4 +250,20 @@ fn an_invitation_straight_after_a_restart_invites() {
     let node = sites.found::<Tally>(1).remove(0);
     node.invite(&sites.urls[1]).wait().expect("it is invited again");
     assert_eq!((total(&node), node.handle().cluster().members().len()), (2000, 2));
+}
+
+/// The joiner waits as a founder of its list, and the member dials it as soon as it has added it.
+#[test]
+fn a_join_neither_warns_of_another_cluster_nor_advises_the_tools_of_the_server() {
+    reports::record();
+    let sites = Sites::new(2);
+    let first = sites.found::<Tally>(1).remove(0);
+    let refused = fails(impatient(sites.at::<Tally>(1)).start(&sites.urls).wait(), "`invite`");
+    assert!(!refused.to_string().contains("etcdctl"), "{refused}");
+
+    first.invite(&sites.urls[1]).wait().expect("it is invited");
+    let second = started(sites.at::<Tally>(1).start(&sites.urls));
+    assert_eq!(total(&second), 0);
+    let cluster = format!("member of cluster {:x}", first.handle().cluster().id());
+    assert_eq!(reports::take(&[&cluster]), [""; 0]);
 }

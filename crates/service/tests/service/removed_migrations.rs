@@ -1,9 +1,9 @@
 //! A program that drops a migration without naming it is warned, and fails its simulated upgrade.
 
 use oarlock_service::{Call, Node, Rng, Service, simulate_upgrade};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::reports;
 use crate::support::{BOUND, Sites, started, until};
 
 /// Only version 41 has the migration from euros to cents. No other test has these versions, so the logger can tell
@@ -26,30 +26,12 @@ impl<const V: u32, const REMOVED: u32> Service for Account<V, REMOVED> {
     }
 }
 
-struct Warnings(Mutex<Vec<String>>);
-
-static WARNINGS: Warnings = Warnings(Mutex::new(Vec::new()));
-
-impl log::Log for Warnings {
-    fn enabled(&self, _: &log::Metadata<'_>) -> bool {
-        true
-    }
-
-    fn log(&self, record: &log::Record<'_>) {
-        let line = record.args().to_string();
-        if line.contains("straight to 4") {
-            self.0.lock().extend(line.split(':').next().map(str::to_owned));
-        }
-    }
-
-    fn flush(&self) {}
-}
-
 /// Starts a member, deposits seven, and returns the member with the warnings since the last call.
 fn deposit<const V: u32>(start: Call<Node<Account<V>>>) -> (Node<Account<V>>, Vec<String>) {
     let node = started(start);
     node.propose(7).wait().expect("it is applied");
-    (node, std::mem::take(&mut *WARNINGS.0.lock()))
+    let lines = reports::take(&["straight to 4"]);
+    (node, lines.iter().filter_map(|line| line.split(':').next().map(str::to_owned)).collect())
 }
 
 /// No state skips a migration (V12).
@@ -57,8 +39,7 @@ fn deposit<const V: u32>(start: Call<Node<Account<V>>>) -> (Node<Account<V>>, Ve
 fn the_warning_of_a_skipped_migration_goes_by_the_version_in_force() {
     const NONE: [&str; 0] = [];
     const SKIPPED: [&str; 1] = ["the state goes from version 40 straight to 42"];
-    log::set_logger(&WARNINGS).expect("no other test sets a logger");
-    log::set_max_level(log::LevelFilter::Warn);
+    reports::record();
     for has_snapshot in [true, false] {
         let (sites, other) = (Sites::new(1), Sites::new(1));
         let backup = sites.root.path().join("backup");

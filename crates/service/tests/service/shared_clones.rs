@@ -8,7 +8,7 @@ use oarlock_service::{Node, Service};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::support::{BOUND, Sites, until};
+use crate::support::{BOUND, Sites, started, until};
 
 /// Runs when a clone is serialized, with the number of that pass. So commands arrive at known points of a snapshot.
 type Hook = Arc<Mutex<Option<Box<dyn FnMut(u32) + Send>>>>;
@@ -61,11 +61,19 @@ impl<P: Part> Service for State<P> {
     }
 }
 
-/// Takes a snapshot, and applies one command before each of these passes over the clone.
 fn snapshot_under_load<P: Part>(
     node: &Node<State<P>>,
     passes: &'static [u32],
 ) -> Result<(), WaitError> {
+    under_load(node, passes, || node.handle().snapshot_now(BOUND).wait().map(drop))
+}
+
+/// Makes a call, and applies one command before each of these passes over a clone.
+fn under_load<P: Part, T>(
+    node: &Node<State<P>>,
+    passes: &'static [u32],
+    call: impl FnOnce() -> T,
+) -> T {
     let hook = node.read(|state| Arc::clone(&state.0.hook)).wait().expect("it is confirmed");
     let proposer = node.clone();
     *hook.lock().expect("no panic") = Some(Box::new(move |pass| {
@@ -73,9 +81,9 @@ fn snapshot_under_load<P: Part>(
             proposer.propose(()).wait().expect("it is applied");
         }
     }));
-    let result = node.handle().snapshot_now(BOUND).wait();
+    let result = call();
     *hook.lock().expect("no panic") = None;
-    result.map(drop)
+    result
 }
 
 /// Each command moves the first number to the end.
@@ -126,6 +134,19 @@ fn a_snapshot_of_a_shared_state_is_discarded_and_later_ones_are_right() {
     assert_discarded_once::<Turns>(&[1]);
     assert_discarded_once::<Turns>(&[2, 3]); // it differs only while it is encoded
     assert_discarded_once::<Text>(&[2]);
+}
+
+#[test]
+fn a_discarded_backup_is_taken_again() {
+    let sites = Sites::new(1);
+    let node = sites.found::<State<Turns>>(1).remove(0);
+    let path = sites.root.path().join("backup");
+    under_load(&node, &[1], || node.backup(&path).wait()).expect("the second attempt succeeds");
+
+    let other = Sites::new(1);
+    let restored = started(other.at::<State<Turns>>(0).restore(&path, &other.urls));
+    let turns = restored.read(|state| state.1.0.lock().expect("no panic").clone()).wait();
+    assert_eq!(turns.ok(), Some(vec![2, 1]), "V4: the command of the first attempt is in it once");
 }
 
 /// Values whose clones or decoded copies differ in ways that do not matter.

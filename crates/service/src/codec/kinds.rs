@@ -1,0 +1,74 @@
+//! Finds stored values that a new version writes as another kind of value, such as a number as a text (V8).
+//!
+//! Sets and maps may come back in any order, so values are not paired up. Their kinds are counted instead, for each
+//! key. A new field only raises counts, and a removed one only lowers them. A changed type does both under one key.
+
+use std::collections::{HashMap, HashSet};
+
+use rmp::Marker;
+
+use super::dropped::{Token, name_of, printable, split_value, token};
+
+/// The kinds of MessagePack. Widths do not count, since serde reads a number of any width that fits.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Kind {
+    Bool,
+    Integer,
+    Float,
+    Text,
+    Bytes,
+    Array,
+    Map,
+}
+
+/// The innermost key around a value, and whether the value is itself a key of the map there.
+type Place<'a> = (&'a [u8], bool);
+
+/// How many more values the new encoding has than the stored one, and the outermost key around the first of them.
+type Counts<'a> = HashMap<(Place<'a>, Kind), (i64, &'a [u8])>;
+
+/// The name of the outermost field around a value whose kind differs. Both encodings must be nested within the limit.
+pub(super) fn changed<'a>(mut stored: &'a [u8], mut again: &'a [u8]) -> Option<String> {
+    let mut counts = Counts::new();
+    count(&mut stored, Place::default(), None, -1, &mut counts)?;
+    count(&mut again, Place::default(), None, 1, &mut counts)?;
+
+    let raised = counts.iter().filter(|(_, (count, _))| *count > 0);
+    let raised: HashSet<_> = raised.map(|((place, _), _)| place).collect();
+    let changed =
+        counts.iter().filter(|((place, _), (count, _))| *count < 0 && raised.contains(place));
+    changed.map(|(_, (_, outer))| name_of(outer)).min().map(printable)
+}
+
+/// Takes one value, and adds `step` to the counts of all that it contains.
+fn count<'a>(
+    rest: &mut &'a [u8],
+    place: Place<'a>,
+    outer: Option<&'a [u8]>,
+    step: i64,
+    counts: &mut Counts<'a>,
+) -> Option<()> {
+    let marker = Marker::from_u8(*rest.first()?);
+    let token = token(rest)?;
+    let kind = match (token, marker) {
+        (Token::Nil, _) | (_, Marker::FixExt1) => return Some(()), // an option without a value
+        (Token::Text(_), _) => Kind::Text,
+        (Token::Bytes(_), _) => Kind::Bytes,
+        (Token::Array(_), _) => Kind::Array,
+        (Token::Map(_), _) => Kind::Map,
+        (Token::Other, Marker::True | Marker::False) => Kind::Bool,
+        (Token::Other, Marker::F32 | Marker::F64) => Kind::Float,
+        (Token::Other, _) => Kind::Integer,
+    };
+    counts.entry((place, kind)).or_insert((0, outer.unwrap_or_default())).0 += step;
+
+    match token {
+        Token::Array(len) => (0..len).try_for_each(|_| count(rest, place, outer, step, counts)),
+        Token::Map(len) => (0..len).try_for_each(|_| {
+            let key = split_value(rest)?;
+            count(&mut &*key, (place.0, true), outer, step, counts)?;
+            count(rest, (key, false), outer.or(Some(key)), step, counts)
+        }),
+        _ => Some(()),
+    }
+}
