@@ -24,6 +24,7 @@ use tonic::Status;
 use super::{
     Call, CallSink, MAX_HEADER_BYTES, Service,
     exchange::respond_with,
+    gather::Gathering,
     load::{ConnectionLoad, OpenStream},
     request_body::{RequestBody, counting_unread},
     route,
@@ -64,7 +65,9 @@ pub(super) static FULL: LimitWarning = LimitWarning::new();
 
 /// An HTTP/2 connection. The future ends with it.
 pub(super) struct Http2<T, S: CallSink> {
-    state: State<T>,
+    state: State<Gathering<T>>,
+    /// The socket that `state` reads and writes.
+    socket: Gathering<T>,
     service: Service<S>,
     peer: Peer,
     connection_state: S::ConnectionState,
@@ -100,7 +103,7 @@ struct PartialCall<H> {
 
 impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
     /// A connection that the calling task has to poll.
-    pub(super) async fn new(io: T, service: Service<S>, peer: Peer) -> Self {
+    pub(super) async fn new(socket: Gathering<T>, service: Service<S>, peer: Peer) -> Self {
         let max_streams = service.max_streams.unwrap_or(MAX_STREAMS).min(MAX_STREAMS);
         let load = ConnectionLoad::of_this_task(max_streams).await;
 
@@ -121,7 +124,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Http2<T, S> {
             .max_send_buffer_size(MAX_UNSENT_BYTES);
 
         Self {
-            state: State::Handshake(Box::pin(builder.handshake(io))),
+            state: State::Handshake(Box::pin(builder.handshake(socket.clone()))),
+            socket,
             service,
             peer,
             connection_state: S::ConnectionState::default(),
@@ -266,6 +270,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Future for Http2<T, S> {
             && !this.arrived.is_empty()
         {
             sink.submit(std::mem::take(&mut this.arrived));
+        }
+
+        // A connection that has ended well has shut its socket down, which sends the rest.
+        if ended.is_pending() {
+            this.socket.send(cx);
         }
         ended
     }

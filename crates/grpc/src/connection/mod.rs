@@ -3,6 +3,7 @@
 mod call;
 mod exchange;
 mod frame_filter;
+mod gather;
 mod half_close;
 mod http2;
 mod load;
@@ -37,6 +38,7 @@ pub use service::{Service, route};
 
 use self::{
     frame_filter::{FrameFilter, MAX_HEADER_BYTES},
+    gather::{BUFFERS, Gathering},
     half_close::{EndOfInput, HalfClosable},
     http2::Http2,
     service::{Chunks, route_http1},
@@ -141,7 +143,7 @@ async fn connection<S: CallSink>(
                     return;
                 }
             }
-            let http2 = Http2::new(io, service, peer.clone()).await;
+            let http2 = Http2::new(Gathering::new(io, &BUFFERS), service, peer.clone()).await;
             until_closed(http2, descriptor, &peer, stopping).await;
         }
         Ok(false) => {
