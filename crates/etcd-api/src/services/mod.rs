@@ -28,6 +28,7 @@ mod range_stream;
 mod reads;
 mod response_stream;
 pub(crate) mod routes;
+mod shared_encoding;
 mod small_reads;
 mod snapshot;
 mod stream_shutdown;
@@ -35,7 +36,6 @@ mod stream_shutdown;
 pub(crate) mod tests;
 mod unserved;
 mod watch;
-mod watch_encoding;
 
 use std::{sync::Arc, time::Duration};
 

@@ -20,7 +20,7 @@ use hyper::body::Frame;
 use oarlock_grpc::{ConnectionBudget, MESSAGE_HEADER, ResponseMemory, trailers};
 use oarlock_kv::{
     Level, Listing, PendingReply, ReadError, Reply, Store,
-    pb::{RangeRequest, TxnRequest},
+    pb::{RangeRequest, TxnRequest, TxnResponse},
 };
 use prost::Message;
 use tonic::{Code, Status};
@@ -28,6 +28,7 @@ use tonic::{Code, Status};
 use super::{
     Api, ValidatedRead,
     reads::{check_size, reserve},
+    shared_encoding::{EncodedResponses, has_shared_value},
     small_reads::ReadRequest,
 };
 use crate::{error::Error, node::Backend};
@@ -75,7 +76,7 @@ impl<B: Backend> Api<B> {
     ) -> Result<(RangeBody, ResponseMemory), Error> {
         let (message, memory) = self.read_txn(request, Some(budget)).await?;
         self.counts.reads.add_txn(&message);
-        Ok((RangeBody::whole(&message)?, memory))
+        Ok((RangeBody::of_txn(message)?, memory))
     }
 
     /// Answers a write whose keys [`Api::complete_few`] did not read. This belongs on a worker, too.
@@ -172,9 +173,9 @@ struct RangeBody {
 }
 
 impl RangeBody {
-    fn starting_with(first: Vec<u8>) -> Self {
+    fn starting_with(pieces: impl IntoIterator<Item = Bytes>) -> Self {
         Self {
-            ready: [first.into()].into(),
+            ready: pieces.into_iter().collect(),
             listing: None,
             status: Some(Status::new(Code::Ok, "")),
         }
@@ -184,7 +185,7 @@ impl RangeBody {
     fn of_length(bytes: usize) -> Result<Self, Error> {
         let mut head = Vec::with_capacity(MESSAGE_HEADER);
         put_header(bytes, &mut head)?;
-        Ok(Self::starting_with(head))
+        Ok(Self::starting_with([head.into()]))
     }
 
     /// Encodes `message` at once, because its values would keep whole pages of the store in memory (K6).
@@ -194,7 +195,19 @@ impl RangeBody {
         put_header(len, &mut encoded)?;
         encoded.reserve_exact(len);
         message.encode_raw(&mut encoded);
-        Ok(Self::starting_with(encoded))
+        Ok(Self::starting_with([encoded.into()]))
+    }
+
+    /// As [`whole`](Self::whole), but long values are shared with the store. The answer's memory counts them too,
+    /// because they outlive a compaction.
+    fn of_txn(message: TxnResponse) -> Result<Self, Error> {
+        if !has_shared_value(&message) {
+            return Self::whole(&message);
+        }
+
+        let mut encoded = EncodedResponses::default();
+        encoded.push_txn(message)?;
+        Ok(Self::starting_with(std::iter::from_fn(|| encoded.pop())))
     }
 
     fn next_piece(&mut self) -> Option<Result<Bytes, ReadError>> {

@@ -31,8 +31,8 @@ use super::{
     range_body::grpc_response,
     response_stream::{ResponseSource, ResponseStream},
     routes::decode_message,
+    shared_encoding::EncodedResponses,
     stream_shutdown::Ended,
-    watch_encoding::EncodedResponses,
 };
 use crate::{
     error::Error,
@@ -297,7 +297,7 @@ impl<B: Backend> Session<B> {
 
         let mut encoded = EncodedResponses::default();
         loop {
-            encoded.push(response)?;
+            encoded.push_watch(response)?;
             if encoded.len() >= most {
                 break;
             }

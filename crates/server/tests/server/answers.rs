@@ -9,7 +9,8 @@ use std::{
 
 use axum::{body::Bytes, http::Request};
 use oarlock_server::pb::etcdserverpb::{
-    PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request as Op,
+    PutRequest, RangeRequest, RequestOp, TxnRequest, range_request::SortOrder,
+    request_op::Request as Op,
 };
 use oarlock_tests::{Cluster, Flags, Member, Outcome, eventually, require, scenario};
 use prost::Message;
@@ -22,11 +23,11 @@ const KEYS: usize = 12;
 
 /// Opens connections that request all keys many times, and keeps them open without reading.
 ///
-/// The reads are in transactions, whose answers are encoded at once. That of a plain `Range` takes too little memory.
+/// The reads are sorted, so their answers are encoded at once. Those of a plain `Range` or of a transaction take too
+/// little memory.
 async fn ask_and_read_nothing(port: u16) -> Outcome<Vec<h2::client::ResponseFuture>> {
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-    let success = vec![RequestOp { request: Some(Op::RequestRange(all)) }];
-    let message = TxnRequest { success, ..Default::default() }.encode_to_vec();
+    let message = RangeRequest { sort_order: SortOrder::Descend.into(), ..all }.encode_to_vec();
     let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
     let mut unread = Vec::new();
     for _ in 0..CONNECTIONS {
@@ -34,7 +35,7 @@ async fn ask_and_read_nothing(port: u16) -> Outcome<Vec<h2::client::ResponseFutu
         let (mut client, connection) = h2::client::handshake(socket).await?;
         tokio::spawn(connection);
         for _ in 0..READS {
-            let request = Request::post("http://server/etcdserverpb.KV/Txn")
+            let request = Request::post("http://server/etcdserverpb.KV/Range")
                 .header("content-type", "application/grpc")
                 .header("te", "trailers")
                 .body(())?;

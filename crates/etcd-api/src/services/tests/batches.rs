@@ -12,6 +12,7 @@ use oarlock_kv::{
     Level,
     pb::{
         RangeResponse, TxnResponse, command::Op as Command, range_request::SortOrder, request_op,
+        response_op::Response,
     },
 };
 use prost::Message;
@@ -291,7 +292,7 @@ fn write_long_list(served: &Served, byte: u8) -> RangeRequest {
 }
 
 /// The body and the code of an answer whose client reads on.
-async fn read_on(answer: axum::http::Response<h2::RecvStream>) -> (Vec<u8>, Code) {
+pub(super) async fn read_on(answer: axum::http::Response<h2::RecvStream>) -> (Vec<u8>, Code) {
     let (mut body, mut read) = (answer.into_body(), Vec::new());
     while let Some(data) = timeout(BOUND, body.data()).await.expect("in time") {
         let data = data.expect("the connection lives");
@@ -330,6 +331,34 @@ async fn a_long_list_is_read_from_the_store_as_its_client_reads() {
     for (answer, expected) in whole {
         let (read, code) = read_on(answer).await;
         assert!(code == Code::Ok && kvs(&read) == expected, "K7: a short or sorted list broke off");
+    }
+}
+
+#[tokio::test]
+async fn an_unread_transaction_shares_long_values_with_the_store_and_outlasts_it() {
+    for (len, is_shared) in [((8 << 10) - 1, false), (8 << 10, true)] {
+        let served = at_level_1().await;
+        for number in 0..200 {
+            let put = Command::Put(put(&format!("k{number:03}"), vec![number; len]));
+            served.fake.kv().apply(&put, Answer::Unwanted).expect("a put");
+        }
+        let list = RangeRequest { range_end: "l".into(), ..get("k") };
+        let mut kvs = served.fake.kv().range(&list).expect("the latest").kvs;
+        let last = kvs.pop().expect("a key");
+
+        let connection = Connection::with_window(&served, 64 << 10).await;
+        let answer = connection.call(Method::Txn, &read_only(vec![list]));
+        let answer = timeout(BOUND, answer).await.expect("in time").expect("the connection lives");
+        served.fake.kv().replace(Store::default());
+        assert_eq!(!last.value.is_unique(), is_shared, "a value of {len} bytes");
+
+        let (read, code) = read_on(answer).await;
+        let mut txn = TxnResponse::decode(&read[MESSAGE_HEADER..]).expect("whole");
+        let Some(Response::ResponseRange(range)) = txn.responses.remove(0).response else {
+            panic!("no range");
+        };
+        kvs.push(last);
+        assert!(code == Code::Ok && range.kvs == kvs, "{code:?} with values of {len} bytes");
     }
 }
 
