@@ -3,37 +3,41 @@
 //! Grants and revocations are commands. Only the leader knows how long a lease still lasts: other members ask it.
 
 use std::{
-    collections::VecDeque,
+    future::ready,
     hash::{BuildHasher, Hasher, RandomState},
-    pin::Pin,
-    task::Poll,
+    marker::PhantomData,
     time::SystemTime,
 };
 
+use axum::{body::Body, extract};
 use bytes::Bytes;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use oarlock_etcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use oarlock_grpc::{ConnectionBudget, LimitWarning, ResponseMemory};
+use oarlock_grpc::{
+    ConnectionBudget, RequestMessages, ResponseMemory, UNCOUNTED_REQUEST_BYTES, trailers,
+};
 use oarlock_kv::{
     Refusal, Reply, Store,
     auth::{Access, AuthError, Identity},
     pb::{Grant, Revoke, command::Op},
 };
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::task::{coop::consume_budget, yield_now};
-use tonic::{
-    Code, Response, Status, Streaming,
-    codegen::{BoxStream, tokio_stream::Stream},
-};
+use tonic::{Response, Status};
 
 use super::{
     Api, RpcResult,
     kv::mismatch,
+    range_body::{grpc_response, put_header},
     reads::{reserve, respond},
     response_stream::{ResponseSource, ResponseStream},
+    routes::decode_message,
     stream_shutdown::Ended,
 };
 use crate::{
@@ -41,11 +45,13 @@ use crate::{
     leases::{DENIED, LeaseQuestion, ask},
     node::Backend,
     replica::quota::LEASE_BYTES,
-    validation::{Caller, Validated},
+    validation::{Caller, StreamOf, Validated},
 };
 
 /// The limit of renewals on one stream that are answered together.
 const RENEWAL_BATCH: usize = 1000;
+/// The usual length of the answer to a renewal with its gRPC header, in bytes, rounded up.
+const RENEWAL_ANSWER_BYTES: usize = 64;
 /// The memory that a key takes in an answer beside its bytes.
 const KEY_OVERHEAD: usize = 32;
 
@@ -77,18 +83,28 @@ impl<B: Backend> Api<B> {
         }
     }
 
+    /// Answers a stream of renewals. tonic would keep two buffers of 8 KiB for each stream.
     pub(super) async fn lease_keep_alive(
-        &self,
-        validated: Validated<'_, Streaming<LeaseKeepAliveRequest>>,
-    ) -> RpcResult<BoxStream<LeaseKeepAliveResponse>> {
-        Ok(Response::new(Box::pin(ResponseStream::of(KeepAlive {
-            api: self.clone(),
-            caller: validated.caller.clone(),
-            ended: Box::pin(self.stream_shutdown.ended(validated.caller.requires_leader)),
-            requests: validated.request,
-            answers: VecDeque::new(),
-            failed: None,
-        }))))
+        self,
+        request: extract::Request,
+    ) -> axum::response::Response {
+        let (head, body) = request.into_parts();
+        let max_bytes = UNCOUNTED_REQUEST_BYTES;
+        let requests = match RequestMessages::new(&head.headers, body, &self.requests, max_bytes) {
+            Ok(requests) => requests,
+            Err(status) => return status.into_http(),
+        };
+
+        let caller = Caller::of_request(&head.headers, head.extensions);
+        let opening = StreamOf::<LeaseKeepAliveRequest>(PhantomData);
+        if let Err(error) = self.validate(&caller, opening).await {
+            return Status::from(error).into_http();
+        }
+
+        let ended: Ended = Box::pin(self.stream_shutdown.ended(caller.requires_leader));
+        let frames = KeepAlive { api: self, caller, requests, ended: Some(ended), end: None };
+        let body = Body::new(StreamBody::new(ResponseStream::of(frames)));
+        grpc_response(body, ResponseMemory::default())
     }
 
     pub(super) async fn lease_time_to_live(
@@ -248,45 +264,42 @@ impl LeaseIds {
 struct KeepAlive<B> {
     api: Api<B>,
     caller: Caller,
-    requests: Streaming<LeaseKeepAliveRequest>,
-    /// Resolves when the stream has to end.
-    ended: Ended,
-    /// The unsent answers of the last batch, in the order of their requests.
-    answers: VecDeque<LeaseKeepAliveResponse>,
-    /// The error that ended the stream of requests. It is reported after the answers.
-    failed: Option<Status>,
+    requests: RequestMessages,
+    /// Resolves when the stream has to end. `None` after the trailers.
+    ended: Option<Ended>,
+    /// The status that follows the answers of the last batch, if the requests have ended within it.
+    end: Option<Status>,
 }
 
 impl<B: Backend> ResponseSource for KeepAlive<B> {
-    type Item = LeaseKeepAliveResponse;
+    type Item = Frame<Bytes>;
 
-    async fn next(&mut self) -> Option<Result<LeaseKeepAliveResponse, Status>> {
-        if self.answers.is_empty() {
-            let made = tokio::select! {
-                biased;
-                error = &mut self.ended => Err(error.into()),
-                made = renew_next(&self.api, &self.caller, &mut self.requests, &mut self.failed) => made,
-            };
-            match made {
-                Ok(answers) => self.answers = answers,
-                Err(error) => return Some(Err(error)),
+    async fn next(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
+        let ended = self.ended.as_mut()?;
+        let answers = tokio::select! {
+            biased;
+            error = ended => Err(error.into()),
+            answers = renew_next(&self.api, &self.caller, &mut self.requests, &mut self.end) => answers,
+        };
+
+        match answers {
+            Ok(answers) => Some(Ok(Frame::data(answers))),
+            Err(status) => {
+                self.ended = None;
+                Some(Ok(trailers(&status)))
             }
         }
-        self.answers.pop_front().map(Ok)
     }
 }
 
-/// Renews the leases of the next requests. Returns no answers once the client has closed its sending side.
+/// Renews the leases of the next requests, and returns their encoded answers. A status ends the stream.
 async fn renew_next<B: Backend>(
     api: &Api<B>,
     caller: &Caller,
-    requests: &mut Streaming<LeaseKeepAliveRequest>,
-    failed: &mut Option<Status>,
-) -> Result<VecDeque<LeaseKeepAliveResponse>, Status> {
-    let renew = next_ids(api, caller, requests, failed).await?;
-    if renew.is_empty() {
-        return Ok(VecDeque::new());
-    }
+    requests: &mut RequestMessages,
+    end: &mut Option<Status>,
+) -> Result<Bytes, Status> {
+    let renew = next_ids(api, caller, requests, end).await?;
 
     // The revision is from before the renewal, so that no success seems to come after the lease's end.
     let header = api.header();
@@ -306,37 +319,48 @@ async fn renew_next<B: Backend>(
             return Err(error.into());
         }
         ttls.truncate(denied);
-        *failed = Some(error.into());
+        *end = Some(error.into());
     }
 
-    let renewed = question.renew.into_iter().zip(ttls);
-    Ok(renewed.map(|(id, ttl)| LeaseKeepAliveResponse { header, id, ttl }).collect())
+    let mut answers = Vec::with_capacity(ttls.len() * RENEWAL_ANSWER_BYTES);
+    for (id, ttl) in question.renew.into_iter().zip(ttls) {
+        let answer = LeaseKeepAliveResponse { header, id, ttl };
+        put_header(answer.encoded_len(), &mut answers)?;
+        answer.encode_raw(&mut answers);
+    }
+    Ok(answers.into())
 }
 
-/// The leases of the next request, and of those that have arrived with it. None if the client has closed its sending
-/// side.
+/// The leases of the next request, and of those that have arrived with it.
 async fn next_ids<B: Backend>(
     api: &Api<B>,
     caller: &Caller,
-    requests: &mut Streaming<LeaseKeepAliveRequest>,
-    failed: &mut Option<Status>,
+    requests: &mut RequestMessages,
+    end: &mut Option<Status>,
 ) -> Result<Vec<i64>, Status> {
-    if let Some(error) = failed.take() {
-        return Err(error);
+    if let Some(status) = end.take() {
+        return Err(status);
     }
-    let Some(first) = requests.message().await.map_err(unreadable)? else { return Ok(Vec::new()) };
+    let first = next_request(requests).await?;
     let mut ids = vec![api.validate(caller, first).await?.request.id];
 
     let member = api.member_state();
     while ids.len() < RENEWAL_BATCH {
-        let Some(request) = ready_item(requests).await else { break };
-        let validated = request.map_err(unreadable).and_then(|request| {
+        // On a sole member, a stream that always has requests waits for nothing else, and would keep its thread.
+        consume_budget().await;
+        let request = tokio::select! {
+            biased;
+            request = next_request(requests) => request,
+            () = ready(()) => break,
+        };
+
+        let validated = request.and_then(|request| {
             api.validator.validate(&member, caller, request).map_err(Status::from)
         });
         match validated {
             Ok(validated) => ids.push(validated.request.id),
-            Err(error) => {
-                *failed = Some(error);
+            Err(status) => {
+                *end = Some(status);
                 break;
             }
         }
@@ -344,21 +368,8 @@ async fn next_ids<B: Backend>(
     Ok(ids)
 }
 
-/// The next item of `stream`, if it has arrived already.
-async fn ready_item<S: Stream + Unpin>(stream: &mut S) -> Option<S::Item> {
-    std::future::poll_fn(|cx| match Pin::new(&mut *stream).poll_next(cx) {
-        Poll::Pending => Poll::Ready(None),
-        ready => ready,
-    })
-    .await
-}
-
-/// The status for a renewal that tonic has not read. Its code for a large message differs from that of other methods.
-fn unreadable(status: Status) -> Status {
-    static TOO_LARGE: LimitWarning = LimitWarning::new();
-    if !matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted) {
-        return status;
-    }
-    TOO_LARGE.log(format_args!("refused a renewal beyond a limit: {}", status.message()));
-    Status::resource_exhausted(status.message())
+/// The next renewal, or the status `OK` once the client has closed its sending side.
+async fn next_request(requests: &mut RequestMessages) -> Result<LeaseKeepAliveRequest, Status> {
+    let (message, _memory) = requests.next().await?.ok_or_else(|| Status::ok(""))?;
+    decode_message(message)
 }

@@ -8,7 +8,8 @@
 //! 4. Write its handler, of the same name, in the file of its service.
 //!
 //! The generated traits are released, and stay as they are. So a method that they lack, or whose answer has gained
-//! fields, has a route of its own in [`Api::routes`]. So do the methods that carry values, which tonic would copy.
+//! fields, has a route of its own in [`Api::routes`]. So do the methods that carry values, which tonic would copy,
+//! and the streams of requests, whose buffers it would keep.
 
 use std::{
     convert::identity,
@@ -32,10 +33,7 @@ use oarlock_grpc::{
 };
 use prost::Message;
 use tokio::time::Instant;
-use tonic::{
-    Request, Status, Streaming, async_trait, codec::CompressionEncoding, codegen::BoxStream,
-    service::Routes,
-};
+use tonic::{Request, Status, async_trait, codegen::BoxStream, service::Routes};
 
 use super::{Api, ClientVersion, Method, RpcResult, range_body::unary_response, unserved, watch};
 use crate::{
@@ -46,6 +44,7 @@ use crate::{
 
 pub(crate) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
+const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
 /// The API as tonic's services.
@@ -77,7 +76,6 @@ services! {
     pb::lease_server::Lease {
         lease_grant(pb::LeaseGrantRequest) -> pb::LeaseGrantResponse;
         lease_revoke(pb::LeaseRevokeRequest) -> pb::LeaseRevokeResponse;
-        lease_keep_alive(Streaming<pb::LeaseKeepAliveRequest>) -> BoxStream<pb::LeaseKeepAliveResponse>;
         lease_time_to_live(pb::LeaseTimeToLiveRequest) -> pb::LeaseTimeToLiveResponse;
         lease_leases(pb::LeaseLeasesRequest) -> pb::LeaseLeasesResponse;
     }
@@ -141,11 +139,6 @@ impl<B: Backend> Api<B> {
             };
         }
 
-        // tonic reads the stream of renewals itself, and keeps the buffer of its largest message.
-        let leases = pb::lease_server::LeaseServer::new(services.clone())
-            .accept_compressed(CompressionEncoding::Gzip)
-            .max_decoding_message_size(UNCOUNTED_REQUEST_BYTES);
-
         macro_rules! own_route {
             ($method:ident, $encode:expr) => {{
                 let api = self.clone();
@@ -160,11 +153,12 @@ impl<B: Backend> Api<B> {
         }
 
         let watches = self.clone();
+        let renewals = self.clone();
         // Reports the health of the server process only, as in etcd. `/health` also checks the quorum.
         let (_, health) = tonic_health::server::health_reporter();
 
         Routes::new(limited!(pb::kv_server::KvServer::new(services.clone())))
-            .add_service(leases)
+            .add_service(limited!(pb::lease_server::LeaseServer::new(services.clone())))
             .add_service(limited!(lock::lock_server::LockServer::new(services.clone())))
             .add_service(limited!(election::election_server::ElectionServer::new(services.clone())))
             .add_service(limited!(pb::cluster_server::ClusterServer::new(services.clone())))
@@ -173,6 +167,7 @@ impl<B: Backend> Api<B> {
             .add_service(limited!(health))
             .into_axum_router()
             .route(watch::PATH, any(move |request| watches.watch(request)))
+            .route(KEEP_ALIVE, any(move |request| renewals.lease_keep_alive(request)))
             .route(RANGE_STREAM, own_route!(range_stream, identity))
             .route(STATUS, own_route!(status, unary_response))
             .route(Method::Put.path(), own_route!(put, unary_response))

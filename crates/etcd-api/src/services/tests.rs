@@ -14,6 +14,7 @@ mod logins;
 mod protocol;
 mod quota;
 mod range_stream;
+mod renewals;
 mod snapshot;
 mod uploads;
 mod users;

@@ -15,7 +15,6 @@ use oarlock_kv::{
 };
 use oarlock_membership::check_peer_url;
 use oarlock_transport::check_peer_urls;
-use tonic::Streaming;
 
 use super::{MemberState, Principal, Validator, level_0};
 use crate::error::Error;
@@ -95,8 +94,8 @@ needs!(VOTER_AND_LEADER, user: pb::LeaseRevokeRequest, pb::LeaseTimeToLiveReques
 // Each message of a stream, and each read and write for a lock or an election, is validated by itself.
 needs!(VOTER_AND_LEADER, anybody:
     StreamOf<pb::WatchRequest>,
+    StreamOf<pb::LeaseKeepAliveRequest>,
     election::LeaderRequest,
-    Streaming<pb::LeaseKeepAliveRequest>,
     lock::LockRequest,
     lock::UnlockRequest,
     election::CampaignRequest,

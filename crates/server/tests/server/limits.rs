@@ -193,7 +193,7 @@ fn the_log_names_the_limit_of_each_refusal_and_other_calls_go_on() {
             (PUT, 1600 << 10, invalid, "beyond --max-request-bytes"),
             (PUT, 3 << 20, exhausted, "limit for a gRPC message"),
             ("/etcdserverpb.Lease/LeaseGrant", 5000, exhausted, "limit for a gRPC message"),
-            (KEEP_ALIVE, 5000, exhausted, "the limit is: 4096 bytes"),
+            (KEEP_ALIVE, 5000, exhausted, "limit for a gRPC message"),
         ] {
             assert_eq!(connection.call(path, &put("k", bytes)).await?, code, "{path}");
             connection.check(member, limit).await?;
