@@ -62,8 +62,8 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
         command: Bytes,
     ) -> impl Future<Output = Result<Reply, Error>> + Send;
 
-    /// Makes sure that this member leads, by a round of messages that begins after the call. Resolves with the term,
-    /// when [`kv`](Self::kv) contains everything that was acknowledged before the call.
+    /// Makes sure that this member leads, by a round of messages that begins after the call. A sole member needs none
+    /// (T3). Resolves with the term, when [`kv`](Self::kv) contains everything that was acknowledged before the call.
     fn confirm_leadership(&self) -> impl Future<Output = Result<u64, Error>> + Send;
 
     /// Asks the leader, which is another member: see [`leases`](crate::leases).

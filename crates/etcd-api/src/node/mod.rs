@@ -44,6 +44,9 @@ const APPEND_OVERHEAD_BYTES: u64 = 2 << 10;
 /// The pause before a write is proposed again that a leader refused because it hands over.
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(10);
 
+/// How long a task waits for the status, before it leaves that to a thread that may block.
+const STATUS_WAIT: Duration = Duration::from_millis(10);
+
 /// The deadline of proposals that wait for their outcome: it is known at the latest when the next term has an entry.
 const LONGEST_TERM: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
@@ -185,8 +188,14 @@ impl Node {
         }
     }
 
-    /// The complete status. Asks the node's thread, on a thread that may block.
+    /// The complete status. Asks the node's thread.
     async fn status(&self) -> Option<Status> {
+        let asked = self.0.handle.request_status();
+        if let Ok(Ok(status)) = tokio::time::timeout(STATUS_WAIT, asked).await {
+            return Some(status);
+        }
+
+        // Only the blocking call falls back on the last status, if the node hangs or has ended.
         let handle = self.0.handle.clone();
         tokio::task::spawn_blocking(move || handle.status()).await.ok()
     }
@@ -224,6 +233,12 @@ impl Backend for Node {
     }
 
     async fn confirm_leadership(&self) -> Result<u64, Error> {
+        // A sole member is its own majority (T3). Terms only rise, so it led in the one that it had before and after.
+        let term = self.0.handle.vitals().term;
+        if self.is_state_current() && self.0.handle.vitals().term == term {
+            return Ok(term);
+        }
+
         self.bounded(self.0.handle.confirm_leadership()).await
     }
 
@@ -410,3 +425,6 @@ impl Observed for Node {
             .unwrap_or_else(|error| format!("{{\"error\":{:?}}}", error.to_string()))
     }
 }
+
+#[cfg(test)]
+mod tests;
