@@ -12,6 +12,7 @@ mod history;
 mod limits;
 mod losses;
 mod network;
+mod old_copies;
 mod operator;
 mod orders;
 mod past;
@@ -155,6 +156,14 @@ fn long_sequences_of_mistakes_end_in_a_healthy_cluster() {
 #[test]
 fn founders_that_are_lost_in_the_first_moments_replace_themselves() {
     run_seeds(2 * SEEDS, &[early_loss::BEFORE_UPGRADE], World::lose_founders_early);
+}
+
+#[test]
+fn a_copy_from_any_moment_never_votes_once_a_leader_has_noticed_it() {
+    use old_copies::{BEFORE_FIRST_RUN, BEFORE_HISTORY, BELOW_LEVEL_5, KEPT, REPAIRED};
+
+    let expected = [BEFORE_FIRST_RUN, BEFORE_HISTORY, BELOW_LEVEL_5, KEPT, REPAIRED];
+    run_seeds(2 * SEEDS, &expected, World::revert_to_any_moment);
 }
 
 #[test]

@@ -152,6 +152,8 @@ impl World {
             && !was_in_quarantine
             && self.node(to)?.is_in_quarantine()
         {
+            let quarantine = self.node(to)?.core.status().quarantined?;
+            assert_eq!(quarantine.verdict, None, "another history bars machine {to} (M19)");
             self.end(to, &"a leader remembers entries of another directory");
             return None;
         }

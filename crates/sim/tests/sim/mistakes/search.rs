@@ -5,7 +5,7 @@ use super::program::Kind;
 use super::sequence::{Action, Age, Sequence};
 use super::world::World;
 
-const PASTS: [Past; 6] =
+pub(super) const PASTS: [Past; 6] =
     [Past::New, Past::Grown, Past::Repaired, Past::Rescued, Past::Restored, Past::Moved];
 const ON_ONE_MACHINE: [fn(usize) -> Action; 15] = [
     Action::Stop,

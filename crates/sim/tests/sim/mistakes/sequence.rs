@@ -4,17 +4,19 @@ use oarlock_core::Config;
 
 use super::orders;
 use super::past::Past;
-use super::process::{Node, voters};
+use super::process::Node;
 use super::program::{Call, Kind};
 use super::world::World;
 
-/// One of the two copies that the operator keeps of each directory.
+/// One of the copies that the operator keeps of each directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Age {
     /// From before the growth, the repair, the rescue or the restore, and at least two starts ago.
     Old,
     /// From after that, or from the last [`Action::Copy`].
     Recent,
+    /// From a moment that the seed has chosen, which may be before the first run. It need not have a history id.
+    Drawn,
 }
 
 /// A `usize` names a machine, and a `u8` the machines whose bits are set. An action on a directory stops its machine,
@@ -118,13 +120,19 @@ impl World {
         self.trace(0, format_args!("begins {sequence:?}"));
         self.install_program(sequence.kind, sequence.is_repairing);
         self.prepare(sequence.past, sequence.members);
+        self.take_all(&sequence.actions, sequence.members);
+        self.end_faults(sequence.members);
+    }
+
+    /// Takes the actions on a cluster of so many `members`.
+    pub(super) fn take_all(&mut self, actions: &[Action], members: usize) {
         let mut hurry = None;
-        for &action in &sequence.actions {
+        for &action in actions {
             self.trace(0, format_args!("sees the operator's action {action:?}"));
             self.serving.retain(|at| !action.restarts(*at));
             let majority = self.majorities(&self.serving);
             self.yielded.clear();
-            self.take(action, sequence.members, &majority);
+            self.take(action, members, &majority);
             match (action, hurry.take()) {
                 (Action::Hurry(rounds), _) => hurry = Some(rounds),
                 (Action::Kill(..) | Action::SetExisting, _) => {}
@@ -139,9 +147,13 @@ impl World {
                 (_, None) => self.settle_beside(&majority),
             }
         }
+    }
+
+    /// Starts the `members` that are down, and follows the remedies.
+    pub(super) fn end_faults(&mut self, members: usize) {
         self.trace(0, format_args!("sees the faults stop"));
         self.yielded.clear();
-        for at in 0..sequence.members {
+        for at in 0..members {
             let machine = &mut self.machines[at];
             (machine.is_unwritable, machine.killed_after) = (false, None);
             if std::mem::take(&mut machine.is_forced) || self.node(at).is_none() {
@@ -231,13 +243,8 @@ impl World {
 
     pub(super) fn copy(&mut self, age: Age) {
         for at in self.switched_on() {
-            let machine = &self.machines[at];
-            if let Some((node, directory)) = self.node(at).zip(machine.directory)
-                && node.core.history().is_settled
-            {
-                let mut volume = machine.volume.copy();
-                volume.voters = voters(node);
-                self.copies.insert((at, age), (directory, volume));
+            if self.node(at).is_some_and(|node| node.core.history().is_settled) {
+                self.copy_machine(at, age);
             }
         }
     }

@@ -131,6 +131,7 @@ impl World {
         if let Some(old) = attempt.before.take_if(is_moved) {
             self.note(at, "sets its data aside");
             self.check_repair(at, &old);
+            self.check_repair_of_copy(at, &old);
             let machine = &mut self.machines[at];
             machine.volume.before_damage = None;
             self.shelf.insert(machine.directory.take().expect("it had data"), old);
@@ -167,7 +168,10 @@ impl World {
     pub(super) fn add_directory(&mut self, at: usize, directory: Directory) {
         self.histories[directory.history].add(directory.id);
         self.directories.push(directory);
-        self.machines[at].directory = Some(directory);
+        let machine = &mut self.machines[at];
+        machine.directory = Some(directory);
+        machine.copies_at = machine.copy_age.map(|age| self.round + age);
+        self.copy_if_due(at);
     }
 
     /// Whether machine `to` answers machine `from`, and has on its disk that the member `id` has run.

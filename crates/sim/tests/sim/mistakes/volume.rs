@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use oarlock_admission::markers;
 use oarlock_admission::setup::{DataDir, Disk, SET_ASIDE};
-use oarlock_core::bootstrap::{Recovered, inspect};
+use oarlock_core::bootstrap::{Recovered, Verdict, inspect, stored_verdict};
 use oarlock_core::driver::snapshot::open_snapshot;
 use oarlock_logstore::LogStore;
 use oarlock_wal::testing::{SimDisk, Unsynced};
@@ -102,6 +102,16 @@ impl Volume {
             }
         }
         Some(Contents { recovered, entries, words })
+    }
+
+    pub(super) fn verdict(&self) -> Option<Verdict> {
+        stored_verdict(&self.copy().disk().log.open_read_only().ok()?.state().ok()?)
+    }
+
+    /// The voters at the stored commit index.
+    pub(super) fn stored_voters(&self) -> Vec<u64> {
+        let members = self.contents().map(|contents| contents.recovered.latest_members());
+        members.iter().flatten().filter(|it| it.is_voter()).map(|it| it.id).collect()
     }
 
     /// The words on the volume. Those of a damaged log count, because most of them could be salvaged.

@@ -61,6 +61,9 @@ pub(super) struct Machine {
     pub(super) starts_at: u64,
     /// Whether the program announces only library level 4.
     pub(super) is_capped: bool,
+    /// The age in rounds at which each new directory is copied, and the round in which the present one reaches it.
+    pub(super) copy_age: Option<u64>,
+    pub(super) copies_at: Option<u64>,
     /// Only machines on the same side reach each other.
     pub(super) side: bool,
     /// Packets that have not arrived yet, each with its sender's machine.
@@ -86,6 +89,8 @@ impl Machine {
             refusal: None,
             starts_at: 0,
             is_capped: false,
+            copy_age: None,
+            copies_at: None,
             side: false,
             inbox: VecDeque::new(),
         }
@@ -252,6 +257,7 @@ impl World {
             machine.sockets.now.set(TICK * self.round as u32);
         }
         for at in 0..MACHINES {
+            self.copy_if_due(at);
             self.start(at);
             self.end_for_repair(at);
             self.act(at, process::tick);
