@@ -70,6 +70,15 @@ fn a_snapshot_head_and_a_hello_name_the_history_from_library_level_5_on() {
 }
 
 #[test]
+fn a_hello_names_the_directory_that_has_acknowledged_entries() {
+    let hello =
+        HelloExtension { acknowledged: 9, receiver_birth: 0x0102, ..HelloExtension::default() };
+    let stored = golden("hello-receiver.hex", &hello.add_to(&[]));
+    assert_eq!(HelloExtension::of(stored.clone().into()).expect("readable for ever"), hello);
+    assert_eq!(Hello::decode(stored.into()).expect("the field is skipped"), Hello::default());
+}
+
+#[test]
 fn a_hello_names_levels_in_fields_that_the_first_release_skips() {
     let hello = Hello { birth: 9, last_index: 300, term: 7, peer_urls: vec!["http://a:1".into()] };
     golden("hello-1.hex", &hello.encode());

@@ -147,7 +147,9 @@ struct VerdictFields {
 pub(super) fn verdict(record: &[u8]) -> Option<Verdict> {
     let VerdictFields { kind, numbers, .. } = VerdictFields::decode(record).ok()?;
     match (kind, &numbers[..]) {
-        (1, &[acknowledged, last_index]) => Some(Verdict::LostEntries { acknowledged, last_index }),
+        (1 | 4, &[acknowledged, last_index]) => {
+            Some(Verdict::LostEntries { acknowledged, last_index, may_hold_only_copy: kind == 4 })
+        }
         (2, &[commit]) => Some(Verdict::Diverged { commit }),
         (3, &[by]) => Some(Verdict::LeftOut { by }),
         _ => None,
@@ -157,7 +159,10 @@ pub(super) fn verdict(record: &[u8]) -> Option<Verdict> {
 /// Adds `verdict` to an encoded record that has none yet.
 pub(super) fn with_verdict(record: &[u8], verdict: Verdict) -> Bytes {
     let (kind, numbers) = match verdict {
-        Verdict::LostEntries { acknowledged, last_index } => (1, vec![acknowledged, last_index]),
+        // An earlier release would repair a log with kind 1, and refuses one with a kind that it does not know (M22).
+        Verdict::LostEntries { acknowledged, last_index, may_hold_only_copy } => {
+            (if may_hold_only_copy { 4 } else { 1 }, vec![acknowledged, last_index])
+        }
         Verdict::Diverged { commit } => (2, vec![commit]),
         Verdict::LeftOut { by } => (3, vec![by]),
     };

@@ -230,6 +230,12 @@ impl Recovered {
         log.members().chain(added_later).cloned().collect()
     }
 
+    /// The members that the log has removed up to its stored commit index, or that this boot's rescue has removed.
+    pub(crate) fn committed_removals(&self) -> Box<[u64]> {
+        let by_rescue = self.rescued.iter().flat_map(|plan| &plan.removed);
+        self.committed_cluster.removed().iter().chain(by_rescue).copied().collect()
+    }
+
     /// The history of the log. It is not final in a member that may still be joining.
     #[doc(hidden)]
     #[must_use]

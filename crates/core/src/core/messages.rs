@@ -192,7 +192,8 @@ impl Core {
 
         if let Err(refused) = self.validate_message(from, message) {
             if let Refused::LogLost { commit, last } = refused {
-                self.note_lost_entries(commit, last, has_same_history.then_some(from));
+                let evidence = self.evidence_of_history(from, has_same_history);
+                self.note_lost_entries(commit, last, evidence);
             }
             return Err(refused.into());
         }

@@ -167,6 +167,10 @@ pub struct Core {
     removed_members: BTreeSet<u64>,
     /// The data directory ids that members have published, by member.
     births: BTreeMap<u64, u64>,
+    /// The id of this member's data directory.
+    birth: u64,
+    /// The members whose removal was committed before this start. The replay may not have reached it.
+    removed_at_start: Box<[u64]>,
     /// Whether this node is in raft's configuration.
     present: bool,
     removed: bool,

@@ -27,6 +27,18 @@ impl Acknowledged {
     }
 }
 
+/// What shows that a leader remembers the acknowledgements of this very data directory. A member of another cluster or
+/// history must not make a quarantine permanent, so a verdict needs such evidence (M19).
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Evidence {
+    /// Nothing does, so the quarantine ends with the process.
+    None,
+    /// This leader has the same history id, which is settled here.
+    History { leader: u64 },
+    /// This log has no settled history id, and the leader's log names the id of this directory.
+    Directory,
+}
+
 impl Core {
     /// The leader of `term`, whose commit index is `commit`, remembers that this node acknowledged `index`. If the log
     /// ends earlier, it has lost entries: it was replaced by an older copy, or the disk lost synced data.
@@ -35,7 +47,7 @@ impl Core {
     /// earlier term than this node's, only its commit index counts. While a snapshot is being installed, the log ends
     /// earlier because the snapshot replaces it; the sender of the snapshot was compared before.
     pub fn handle_acknowledged(&mut self, term: u64, index: u64, commit: u64) {
-        self.check_acknowledged(Acknowledged { term, index, commit }, None);
+        self.check_acknowledged(Acknowledged { term, index, commit }, Evidence::None);
     }
 
     /// The admitted hello of `peer` from `term`, before any message of its connection. It shows whether the two logs
@@ -54,11 +66,28 @@ impl Core {
         }
 
         let remembered = Acknowledged { term, index: hello.acknowledged, commit: hello.commit };
-        let has_same_history = hello.is_settled && hello.history == self.ids.history();
-        self.check_acknowledged(remembered, has_same_history.then_some(peer));
+        self.check_acknowledged(remembered, self.evidence_in(peer, hello));
     }
 
-    fn check_acknowledged(&mut self, remembered: Acknowledged, fellow: Option<u64>) {
+    fn evidence_in(&self, leader: u64, hello: &HelloExtension) -> Evidence {
+        if self.history().is_settled {
+            let has_same_history = hello.is_settled && hello.history == self.ids.history();
+            return self.evidence_of_history(leader, has_same_history);
+        }
+
+        // A leader that a reverted majority or a rescue has left behind knows this directory too.
+        let is_left_behind =
+            self.has_majority_without(leader) || self.removed_at_start.contains(&leader);
+        let knows_directory = hello.receiver_birth == self.birth;
+        if knows_directory && !is_left_behind { Evidence::Directory } else { Evidence::None }
+    }
+
+    pub(super) fn evidence_of_history(&self, leader: u64, has_same_history: bool) -> Evidence {
+        let is_shared = has_same_history && self.history().is_settled;
+        if is_shared { Evidence::History { leader } } else { Evidence::None }
+    }
+
+    fn check_acknowledged(&mut self, remembered: Acknowledged, evidence: Evidence) {
         if self.installing() {
             return;
         }
@@ -66,25 +95,32 @@ impl Core {
         let certain = remembered.must_reach(self.raw.raft.term);
         let last_index = self.pipeline.synced_index();
         if self.is_driven() && last_index < certain {
-            self.note_lost_entries(certain, last_index, fellow);
+            self.note_lost_entries(certain, last_index, evidence);
         }
     }
 
-    /// Puts the node into quarantine. A member of another cluster must not make that permanent, so a verdict needs a
-    /// shared, settled history (M19). `fellow` is the leader, if it has the same history id.
+    /// Puts the node into quarantine, with a verdict if there is `evidence`.
     pub(super) fn note_lost_entries(
         &mut self,
         acknowledged: u64,
         last_index: u64,
-        fellow: Option<u64>,
+        evidence: Evidence,
     ) {
-        let is_proven = fellow.is_some() && self.history().is_settled;
-        // A repair would take a log that is too short for one that holds nothing of its own (M22).
-        if is_proven && fellow.is_some_and(|leader| self.is_disputed(leader)) {
-            return self.note_divergence();
-        }
-
-        let verdict = is_proven.then_some(Verdict::LostEntries { acknowledged, last_index });
+        let lost = |may_hold_only_copy| Verdict::LostEntries {
+            acknowledged,
+            last_index,
+            may_hold_only_copy,
+        };
+        let verdict = match evidence {
+            Evidence::None => None,
+            // A repair would take a log that is too short for one that holds nothing of its own (M22).
+            Evidence::History { leader } if self.is_disputed(leader) => {
+                return self.note_divergence();
+            }
+            Evidence::History { .. } => Some(lost(false)),
+            // No summaries were compared, so a log with which this member has run may have diverged too.
+            Evidence::Directory => Some(lost(self.known_births().contains_key(&self.id()))),
+        };
         self.quarantine(Quarantine { commit: acknowledged, last_index, verdict });
     }
 

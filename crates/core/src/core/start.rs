@@ -68,6 +68,8 @@ impl Core {
             ),
             configuration,
             births: recovered.births.clone(),
+            birth: recovered.birth,
+            removed_at_start: recovered.committed_removals(),
             removed: false,
             rescue_epoch: recovered.rescue_epoch,
             quarantined: None,

@@ -69,6 +69,8 @@ pub struct LocalNode<'a> {
     pub matched: &'a BTreeMap<u64, u64>,
     /// The term in which the peers acknowledged `matched`.
     pub matched_term: u64,
+    /// The data directory ids in the whole log, by member.
+    pub births: &'a BTreeMap<u64, u64>,
 }
 
 impl LocalNode<'_> {
@@ -78,6 +80,7 @@ impl LocalNode<'_> {
         let term = self.vitals.term;
         let acknowledged = self.matched.get(&peer).filter(|_| self.matched_term == term);
         let acknowledged = acknowledged.copied().unwrap_or(0);
+        let receiver_birth = self.births.get(&peer).filter(|_| acknowledged > 0);
         let max_learners = Some(self.cluster.max_learners());
         let extension = HelloExtension {
             start_nonce: self.start_nonce,
@@ -86,6 +89,7 @@ impl LocalNode<'_> {
             max_learners,
             history: self.history.history,
             is_settled: self.history.is_settled,
+            receiver_birth: receiver_birth.copied().unwrap_or(0),
         };
 
         let own = self.cluster.member(self.id);
@@ -233,6 +237,7 @@ mod tests {
                 cluster,
                 matched,
                 matched_term: 0,
+                births: &BTreeMap::new(),
             };
             check_hello(
                 &own.hello(1, Levels::ZERO),

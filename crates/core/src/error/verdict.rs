@@ -19,6 +19,10 @@ pub enum Verdict {
         acknowledged: u64,
         /// The end of the log.
         last_index: u64,
+        /// Whether the log may also hold acknowledged writes that the others lack. That cannot be ruled out if the
+        /// member has run with it, and it has no settled history id (M22).
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        may_hold_only_copy: bool,
     },
     /// The member has committed entries that others lack, because it or they were reverted.
     #[error(
@@ -44,8 +48,10 @@ impl Verdict {
     #[must_use]
     pub const fn remedy(self) -> Remedy {
         match self {
-            Self::LostEntries { .. } => Remedy::Replace,
-            Self::Diverged { .. } | Self::LeftOut { .. } => Remedy::SaveAndReplace,
+            Self::LostEntries { may_hold_only_copy: false, .. } => Remedy::Replace,
+            Self::LostEntries { .. } | Self::Diverged { .. } | Self::LeftOut { .. } => {
+                Remedy::SaveAndReplace
+            }
         }
     }
 }

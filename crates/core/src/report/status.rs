@@ -193,7 +193,8 @@ pub struct Quarantine {
     /// The end of this log.
     pub last_index: u64,
     /// The verdict to [store](crate::bootstrap::record_verdict). There is one if the leader shares this member's
-    /// settled history id.
+    /// settled history id. A member without such an id gets one if the leader knows its data directory, unless it
+    /// leads or follows another leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verdict: Option<crate::error::Verdict>,
 }

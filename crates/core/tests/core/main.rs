@@ -10,6 +10,7 @@ mod bounds;
 mod campaign;
 mod chosen_commands;
 mod copies;
+mod early_copies;
 mod fetch;
 mod forward_checks;
 mod forward_retries;

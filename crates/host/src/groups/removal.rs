@@ -12,7 +12,7 @@ use std::time::Duration;
 use oarlock_grouplog::Error as LogFault;
 use oarlock_host_core::members::GroupMember;
 use oarlock_host_core::proof::Proof;
-use oarlock_raftnode::bootstrap::{Verdict, stored_verdict};
+use oarlock_raftnode::bootstrap::{Remedy, Verdict, stored_verdict};
 use oarlock_raftnode::{ApplyError, LogStore, NodeEnd, NodeHandle, Space};
 
 use super::table::{Claim, Entry, Groups, Removal, State};
@@ -213,9 +213,9 @@ impl<M: Machines> Claim<M> {
         table.get(&self.id).filter(|entry| entry.due_step() == Some(step)).map(|entry| entry.group)
     }
 
-    /// Whether the member may be destroyed just because its group has removed it. A member that has diverged may not:
-    /// it stays down until the application removes it (M20). A member in quarantine is stopped first, so that its
-    /// verdict can be read.
+    /// Whether the member may be destroyed just because its group has removed it. A member that may hold the only
+    /// copy of writes may not: it stays down until the application removes it (M20). A member in quarantine is stopped
+    /// first, so that its verdict can be read.
     pub(super) fn may_be_replaced(&self) -> bool {
         let node = match self.groups.started_node(self.id) {
             Ok(node) if node.vitals().is_quarantined => Some(node),
@@ -228,7 +228,8 @@ impl<M: Machines> Claim<M> {
         };
 
         let verdict = store.state().ok().as_ref().and_then(stored_verdict);
-        let Some(verdict @ Verdict::Diverged { .. }) = verdict else { return true };
+        let must_be_saved = |verdict: &Verdict| verdict.remedy() == Remedy::SaveAndReplace;
+        let Some(verdict) = verdict.filter(must_be_saved) else { return true };
         if node.is_some() {
             let group = GroupMember { id: self.id, member: store.member() };
             drop(store);

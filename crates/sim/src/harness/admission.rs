@@ -71,6 +71,7 @@ impl Admission {
             cluster: core.cluster(),
             matched: &self.matched,
             matched_term: self.matched_term,
+            births: &core.known_births(),
         };
         let mut hello = own.hello(peer, gate.own());
         if self.is_first_release {

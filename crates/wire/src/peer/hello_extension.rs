@@ -1,5 +1,5 @@
-//! Additional fields of a hello: the sender's start nonce, the receiver's last acknowledged entry, its limit of
-//! learners, and its history.
+//! Additional fields of a hello: the sender's start nonce, its limit of learners and its history, and the receiver's
+//! last acknowledged entry and data directory id.
 
 use bytes::Bytes;
 use oarlock_membership::History;
@@ -31,6 +31,9 @@ pub struct HelloExtension {
     /// Whether that id is final.
     #[prost(bool, tag = "22")]
     pub is_settled: bool,
+    /// With `acknowledged`: the id of the receiver's data directory in the sender's log; 0 if that has none.
+    #[prost(fixed64, tag = "24")]
+    pub receiver_birth: u64,
 }
 
 impl HelloExtension {

@@ -16,7 +16,12 @@ fn founders(token: &str) -> (Cluster, [u64; 3]) {
 
 #[test]
 fn a_verdict_keeps_its_bytes_and_refuses_every_start_until_a_rescue() {
-    let golden = include_str!("../../golden/metadata-verdict.hex").trim();
+    check_lost_entries(include_str!("../../golden/metadata-verdict.hex").trim(), Remedy::Replace);
+    let only_copy = include_str!("../../golden/metadata-verdict-only-copy.hex").trim();
+    check_lost_entries(only_copy, Remedy::SaveAndReplace);
+}
+
+fn check_lost_entries(golden: &str, remedy: Remedy) {
     let byte = |at| u8::from_str_radix(&golden[at..at + 2], 16).expect("hexadecimal");
     let metadata = Some((0..golden.len()).step_by(2).map(byte).collect());
     let [mut stored, mut written, mut log] = [(); 3].map(|()| MemStore::new());
@@ -38,7 +43,7 @@ fn a_verdict_keeps_its_bytes_and_refuses_every_start_until_a_rescue() {
         log = log.crash();
         let error = boot(&mut log, &snapshots, &Boot::Restart).expect_err("M19");
         assert!(
-            matches!(error, BootError::Verdict { .. }) && error.remedy() == Some(Remedy::Replace),
+            matches!(error, BootError::Verdict { .. }) && error.remedy() == Some(remedy),
             "{error}"
         );
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use oarlock_core::bootstrap::{Unwelcome, Verdict};
+use oarlock_core::bootstrap::{Remedy, Unwelcome, Verdict};
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{
@@ -67,7 +67,8 @@ impl Node {
         let id = self.shared.id;
         let me = self.shared.own_label();
         let Quarantine { commit, last_index, verdict, .. } = quarantine;
-        if let Some(verdict @ Verdict::Diverged { .. }) = verdict {
+        if let Some(verdict) = verdict.filter(|verdict| verdict.remedy() == Remedy::SaveAndReplace)
+        {
             log::error!(
                 id:% = Hex(id), commit, last_index;
                 "member {me} {verdict}: the member takes no part any more; {}", verdict.remedy()

@@ -198,6 +198,7 @@ impl Handler for PeerHandler {
                 cluster: &published.cluster,
                 matched: &published.matched,
                 matched_term: published.matched_term,
+                births: &published.births,
             };
             own.hello(peer, levels)
         })
