@@ -122,6 +122,10 @@ impl Deployment for Hosts {
         self.is_out(site) || self.hosts[site].as_ref().is_some_and(refuses)
     }
 
+    fn runs(&self, site: usize) -> bool {
+        self.node(site).is_some()
+    }
+
     fn knows_all(&self, site: usize) -> bool {
         self.node(site).is_some_and(|node| {
             let (cluster, links) = (node.cluster(), node.status().links);

@@ -36,6 +36,8 @@ trait Deployment: Sized {
     fn is_out(&mut self, site: usize) -> bool;
     /// Whether the member knows three voters, their directories, and the history.
     fn knows_all(&self, site: usize) -> bool;
+    /// Whether the member runs, with or without a leader.
+    fn runs(&self, site: usize) -> bool;
 
     /// Whether the member is out, or refuses all others because it takes them for wiped.
     fn is_apart(&mut self, site: usize) -> bool {
@@ -45,6 +47,13 @@ trait Deployment: Sized {
     fn wipe(&mut self, site: usize) -> Outcome {
         self.stop(site);
         Ok(fs::remove_dir_all(self.dir(site))?)
+    }
+
+    /// Copies the directory of a stopped site, and returns the place of the copy.
+    fn copy(&self, site: usize) -> Outcome<PathBuf> {
+        let copy = self.dir(site).with_extension("copy");
+        copy_files(&self.dir(site), &copy)?;
+        Ok(copy)
     }
 
     fn must_write(&self, site: usize, value: u64) -> Outcome {
@@ -81,6 +90,15 @@ trait Deployment: Sized {
         })?;
         self.must_hold(&[0, 1, 2], 1)
     }
+}
+
+fn copy_files(from: &Path, to: &Path) -> Outcome {
+    for file in files(from)? {
+        let copy = to.join(file.strip_prefix(from)?);
+        fs::create_dir_all(copy.with_file_name(""))?;
+        fs::copy(file, copy)?;
+    }
+    Ok(())
 }
 
 /// [`Deployment::knows_all`], for a member that answers at this peer URL.
@@ -176,17 +194,12 @@ fn a_member_gets_the_disk_of_another(sites: &mut impl Deployment) -> Outcome {
 fn a_member_gets_an_old_copy_of_its_disk(sites: &mut impl Deployment) -> Outcome {
     sites.three(3)?;
     sites.stop(0);
-    let (dir, copy) = (sites.dir(0), sites.dir(0).with_extension("copy"));
-    for file in files(&dir)? {
-        let to = copy.join(file.strip_prefix(&dir)?);
-        fs::create_dir_all(to.with_file_name(""))?;
-        fs::copy(file, to)?;
-    }
+    let copy = sites.copy(0)?;
     sites.found(0, 3)?;
     sites.must_write(0, 2)?;
     sites.must_hold(&[0, 1, 2], 2)?;
     sites.wipe(0)?;
-    fs::rename(copy, dir)?;
+    fs::rename(copy, sites.dir(0))?;
     sites.found(0, 3)?;
     // Only a leader remembers what a member has acknowledged (M1). Under another one, the copy catches up.
     eventually("a refusal, or the present state", BOUND, || {
@@ -194,6 +207,46 @@ fn a_member_gets_an_old_copy_of_its_disk(sites: &mut impl Deployment) -> Outcome
         (read.is_some() || sites.is_out(0)).then_some(())
     })?;
     sites.must_hold(&[1, 2], 2)
+}
+
+fn a_member_gets_a_copy_of_its_first_boot(sites: &mut impl Deployment) -> Outcome {
+    sites.found(0, 3)?;
+    eventually("the bootstrap", BOUND, || sites.runs(0).then_some(()))?;
+    sites.stop(0);
+    let copy = sites.copy(0)?;
+    sites.three(3)?;
+    check_copy_stays_out(sites, &copy)
+}
+
+/// Reverts site 0 to `copy`. Once that is noticed, it stays out, even if no peer runs that could tell it again (M19).
+fn check_copy_stays_out(sites: &mut impl Deployment, copy: &Path) -> Outcome {
+    // An election at the wrong moment lets the copy catch up unnoticed (M1), so there are several attempts.
+    for value in 2..7 {
+        // One of the others becomes the leader, and remembers that site 0 has the value.
+        sites.stop(0);
+        sites.must_write(1, value)?;
+        sites.found(0, 3)?;
+        sites.must_hold(&[0], value)?;
+
+        sites.wipe(0)?;
+        copy_files(copy, &sites.dir(0))?;
+        sites.found(0, 3)?;
+        eventually("a refusal, or a read", BOUND, || {
+            (sites.is_out(0) || sites.read(0).is_some()).then_some(())
+        })?;
+        if !sites.is_out(0) {
+            continue;
+        }
+
+        for site in 0..3 {
+            sites.stop(site);
+        }
+        sites.found(0, 3)?;
+        return eventually("a refusal without peers (M19)", BOUND, || {
+            sites.is_out(0).then_some(())
+        });
+    }
+    panic!("M1: the copy is never noticed");
 }
 
 fn run<D: Deployment>(name: &str, mistake: fn(&mut D) -> Outcome) {
@@ -229,5 +282,6 @@ table!(
     a_reset_overlooks_one_disk,
     the_list_of_founders_grows,
     a_member_gets_the_disk_of_another,
-    a_member_gets_an_old_copy_of_its_disk
+    a_member_gets_an_old_copy_of_its_disk,
+    a_member_gets_a_copy_of_its_first_boot
 );

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use oarlock_raftnode::bootstrap::ask_members;
 use oarlock_tests::{Cluster, Member, Outcome, server_binary};
 
 use super::{CALL_TIMEOUT, Deployment, reports_all};
@@ -66,6 +67,10 @@ impl Deployment for Servers {
             .inspect(|status| assert_eq!(status.code(), Some(crate::util::EX_CONFIG), "{log}"))
             .is_some()
             || ["not replaced yet", "takes no part any more"].iter().any(|text| log.contains(text))
+    }
+
+    fn runs(&self, site: usize) -> bool {
+        ask_members(&[vec![self.0[site].flags.peer_url()]], CALL_TIMEOUT).pop().flatten().is_some()
     }
 
     fn knows_all(&self, site: usize) -> bool {

@@ -132,7 +132,7 @@ impl History {
                 })
     }
 
-    /// Whether every directory has joined, and is at library level 5 for good. Only such directories are copied.
+    /// Whether every directory has joined, and is at library level 5 for good. After a revert, the witness cannot tell.
     pub(super) fn is_settled(&self) -> bool {
         self.is_reverted
             || self.cluster.members.keys().all(|id| self.has_id(*id) && self.knows(*id, *id))

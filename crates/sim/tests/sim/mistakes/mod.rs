@@ -167,6 +167,11 @@ fn a_copy_from_any_moment_never_votes_once_a_leader_has_noticed_it() {
 }
 
 #[test]
+fn mistakes_with_copies_from_any_moment_end_in_a_healthy_cluster() {
+    run_seeds(SEEDS / 2, &["is reverted"], World::play_with_any_copies);
+}
+
+#[test]
 fn every_short_sequence_of_mistakes_ends_in_a_healthy_cluster() {
     let run = |depth, (number, sequence): (usize, sequence::Sequence)| {
         let name = format!("OARLOCK_DEPTH={depth} OARLOCK_SEQUENCE={number} {sequence:?}");

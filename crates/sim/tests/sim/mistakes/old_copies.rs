@@ -43,6 +43,33 @@ impl World {
                 self.copy_machine(at, Age::Drawn);
             }
         }
+
+        // A sole voter without a history id would serve on beside the cluster that it has grown into (M19).
+        self.copies.retain(|_, (own, volume)| volume.voters != [own.id] || has_history(volume));
+    }
+
+    /// Takes a long sequence of actions, whose older copies are from any moment.
+    pub(super) fn play_with_any_copies(&mut self) {
+        let mut sequence = self.draw_sequence();
+        let count = sequence.members;
+        self.prepare_with_copies(sequence.past, count);
+
+        // A majority of copies without a history id would begin another history, and so would a rescue below level 5.
+        let first = self.random.below(count as u64) as usize;
+        let minority = Vec::from_iter((0..count).cycle().skip(first).take(count / 2));
+        self.copies.retain(|(at, _), (_, volume)| minority.contains(at) || has_history(volume));
+        if self.machines[0].is_capped {
+            sequence.actions.retain(|action| !action.may_rescue());
+        }
+
+        for action in &mut sequence.actions {
+            if let Action::Revert(_, age) = action {
+                *age = Age::Drawn;
+            }
+        }
+        self.trace(0, format_args!("begins {sequence:?}"));
+        self.take_all(&sequence.actions, count);
+        self.end_faults(count);
     }
 
     /// A bare majority writes, and one of its followers is reverted. Then the rest of that majority goes down, and the
@@ -54,6 +81,9 @@ impl World {
 
         let mut machines = Vec::from_iter(0..count);
         machines.rotate_left(self.random.below(count as u64) as usize);
+        while !self.copies.contains_key(&(machines[count / 2], Age::Drawn)) {
+            machines.rotate_left(1);
+        }
         let (away, majority) = machines.split_at(count / 2);
         let (copy, holders) = (majority[0], &majority[1..]);
         let mut actions = vec![Action::Elect(holders[0])];
@@ -73,7 +103,7 @@ impl World {
         self.end_faults(count);
     }
 
-    /// Whether `leader` can tell the copy of machine `at` from the present directory. A sole voter leads by itself.
+    /// Whether `leader` remembers more of machine `at` than its copy holds. A sole voter leads, and does not listen.
     fn would_notice(&self, leader: usize, at: usize) -> bool {
         let (directory, volume) = &self.copies[&(at, Age::Drawn)];
         let own = volume.contents().expect("a copy holds a member").recovered;
@@ -133,4 +163,8 @@ impl World {
         };
         self.copies.insert((at, age), (directory, volume));
     }
+}
+
+fn has_history(copy: &Volume) -> bool {
+    copy.contents().is_some_and(|own| own.recovered.history().is_settled)
 }

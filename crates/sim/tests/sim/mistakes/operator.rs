@@ -136,6 +136,7 @@ impl World {
             let fits = ours.origin == theirs.origin
                 && theirs.is_founded_by(&ours.founders)
                 && theirs.awaits(own.id)
+                && self.node(at)?.core.is_driven()
                 && log.term(log.last()) == Some(1);
             fits.then_some((at, own, self.label(peer)?))
         });

@@ -71,6 +71,10 @@ pub(super) enum Action {
 }
 
 impl Action {
+    pub(super) const fn may_rescue(self) -> bool {
+        matches!(self, Self::Rescue(_) | Self::RescueUnchecked(_) | Self::Force(_) | Self::Drill(_))
+    }
+
     fn restarts(self, at: usize) -> bool {
         match self {
             Self::Stop(own)
