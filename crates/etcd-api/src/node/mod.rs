@@ -18,7 +18,7 @@ use oarlock_grpc::RefusalCounters;
 use oarlock_kv::{Reply, Shared};
 use oarlock_membership::{Change, Cluster};
 use oarlock_raftnode::{
-    LinkStatus, NodeHandle, ProposeError, Question, Results, Status, bootstrap::Verdict,
+    LinkStatus, NodeHandle, ProposeError, Question, Results, Status, bootstrap::Remedy,
 };
 use oarlock_transport::Transport;
 use oarlock_wal::Wal;
@@ -302,7 +302,9 @@ impl Backend for Node {
     async fn problems(&self) -> Vec<String> {
         let Some(status) = self.status().await else { return Vec::new() };
         let lost = status.quarantined.map(|lost| match lost.verdict {
-            Some(verdict @ Verdict::Diverged { .. }) => format!("oarlock: this member {verdict}: {}", verdict.remedy()),
+            Some(verdict) if verdict.remedy() == Remedy::SaveAndReplace => {
+                format!("oarlock: this member {verdict}: {}", verdict.remedy())
+            }
             _ => format!(
                 "oarlock: this member's log ends at {} and it once acknowledged {}: remove it and add it as a new one",
                 lost.last_index, lost.commit
