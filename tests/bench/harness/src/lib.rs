@@ -13,6 +13,7 @@ pub mod machine;
 mod page;
 pub mod report;
 mod results;
+pub mod steal;
 pub mod turns;
 pub mod work;
 
@@ -24,6 +25,7 @@ use chart::Chart;
 use data::Scratch;
 use machine::Priority;
 use report::Report;
+use steal::Ticks;
 use work::{Setting, Work};
 
 /// Any error. A bench only prints it.
@@ -116,14 +118,21 @@ impl Bench {
             machine::describe(&args.dir, &priority, &args.options()) + &peer.unwrap_or_default();
         println!("{label}");
 
-        let mut report = Report { label, rows: Vec::new() };
+        let mut report = Report { label: label.clone(), rows: Vec::new() };
+        let run_begun = Ticks::now();
         for work in self.chosen(args) {
             println!("\n== {}: {}\n{}", work.name, work.title, work.notes);
             let (begun, first) = (Instant::now(), report.rows.len());
+            let work_begun = Ticks::now();
             let scratch = Scratch::new(&args.dir, work.name)?;
             (work.run)(&Setting { args, dir: scratch.path() }, &mut report)?;
             report.rows[first..].iter().for_each(report::Row::print);
-            println!("\n{} took {:.0?}", work.name, begun.elapsed());
+
+            let ended = Ticks::now();
+            let stolen = ended.stolen_since(work_begun);
+            println!("\n{} took {:.0?}, stolen time {stolen}", work.name, begun.elapsed());
+            report.label = format!("{label}, stolen time {}", ended.stolen_since(run_begun));
+
             // After each workload, so that the failure of a later one loses nothing.
             fs::write(args.dir.join(format!("{}.tsv", self.name)), report.save()?)?;
         }

@@ -27,7 +27,8 @@ pub(crate) fn chart(bench: &Bench, report: &Report) -> Result<Option<String>> {
     bench.chart.map(|chart| chart.draw(&table(report, chart.work)?, run)).transpose()
 }
 
-/// A column for each contender, then one for each figure. A unit that all rows share stands in the header.
+/// A column for each contender, then one for each figure and each text. A unit that all rows share stands in the
+/// header.
 fn table(report: &Report, work: &str) -> Result<String> {
     let rows = &report.rows.iter().filter(|row| row.work == work).collect::<Vec<_>>();
     if rows.is_empty() {
@@ -47,6 +48,11 @@ fn table(report: &Report, work: &str) -> Result<String> {
     for what in distinct(rows.iter().flat_map(|row| &row.figures).map(|figure| &figure.what)) {
         columns.push(column(what.clone(), rows, |row| {
             row.figures.iter().find(|figure| figure.what == *what).map(ToString::to_string)
+        }));
+    }
+    for what in distinct(rows.iter().flat_map(|row| &row.texts).map(|(what, _)| what)) {
+        columns.push(column(what.clone(), rows, |row| {
+            row.texts.iter().find(|(other, _)| other == what).map(|(_, text)| text.clone())
         }));
     }
     let mut table = String::new();
@@ -130,6 +136,7 @@ mod tests {
         ];
         rows[1].cell("theirs", summary(&[3000.0]));
         rows[1].figure("oars", 8.0);
+        rows[1].text("wind", "north, rising");
         Report { label: "Monday; calm sea".into(), rows }
     }
 
@@ -141,10 +148,10 @@ mod tests {
 
 Notes.
 
-| us | ours | theirs | time | oars |
-|---|---:|---:|---:|---:|
-| calm | 2.00 |  | 2.75 (1.25–4.50) |  |
-| storm | 2.00 | 3.00 | 2.00 | 8.00 |
+| us | ours | theirs | time | oars | wind |
+|---|---:|---:|---:|---:|---:|
+| calm | 2.00 |  | 2.75 (1.25–4.50) |  |  |
+| storm | 2.00 | 3.00 | 2.00 | 8.00 | north, rising |
 
 ## `sail`: Sailing
 

@@ -18,6 +18,8 @@ pub struct Row {
     pub unit: Unit,
     pub cells: Vec<Cell>,
     pub figures: Vec<Figure>,
+    /// Words with a column of their own: its heading, and the text.
+    pub(crate) texts: Vec<(String, String)>,
     /// Details for the terminal; the page leaves them out.
     notes: Vec<String>,
 }
@@ -124,6 +126,7 @@ impl Row {
             unit,
             cells: Vec::new(),
             figures: Vec::new(),
+            texts: Vec::new(),
             notes: Vec::new(),
         }
     }
@@ -157,6 +160,10 @@ impl Row {
         self.ratio(what, &blocks(one), &blocks(other));
     }
 
+    pub fn text(&mut self, what: impl Into<String>, text: impl fmt::Display) {
+        self.texts.push((what.into(), text.to_string()));
+    }
+
     pub fn note(&mut self, text: impl Into<String>) {
         self.notes.push(text.into());
     }
@@ -186,6 +193,9 @@ impl Row {
         self.notes.iter().for_each(|note| println!("  ({note})"));
         for figure in &self.figures {
             println!("  {}: {figure}", figure.what);
+        }
+        for (what, text) in &self.texts {
+            println!("  {what}: {text}");
         }
     }
 }

@@ -19,6 +19,9 @@ impl Report {
                     figure.spread.map(|[from, to]| format!("\t{from}\t{to}")).unwrap_or_default();
                 writeln!(text, "figure\t{}\t{}{spread}", figure.what, figure.measured)?;
             }
+            for (what, words) in &row.texts {
+                writeln!(text, "text\t{what}\t{words}")?;
+            }
         }
         Ok(text)
     }
@@ -37,6 +40,7 @@ impl Report {
                     let (measured, spread) = (value.parse()?, Some([from.parse()?, to.parse()?]));
                     row.figures.push(Figure { what: what.into(), measured, spread });
                 }
+                (&["text", what, words], Some(row)) => row.text(what, words),
                 _ => return Err(format!("not a line of results: {line}").into()),
             }
         }

@@ -122,7 +122,8 @@ impl fmt::Display for Tuning {
         let pipelined = if self.is_pipelined { ", pipelined" } else { "" };
         let early = if self.broadcasts_early { ", early broadcast" } else { "" };
         let linger = if self.lingers { ", linger" } else { "" };
-        write!(f, "{} workers{apart}{pipelined}{early}{linger}", self.workers)
+        let threads = if self.workers == 1 { "thread" } else { "threads" };
+        write!(f, "{} {threads}{apart}{pipelined}{early}{linger}", self.workers)
     }
 }
 

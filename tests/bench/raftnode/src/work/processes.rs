@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use oarlock_bench_harness::data::Scratch;
 use oarlock_bench_harness::report::{Report, Row, Unit};
+use oarlock_bench_harness::steal::{Stolen, Ticks};
 use oarlock_bench_harness::turns::{Budget, Summary, Turn, summary, take_turns};
 use oarlock_bench_harness::work::{Setting, Work};
 use oarlock_bench_harness::{Error, Result};
@@ -20,11 +21,15 @@ const ONE: Load = Load::Callers { callers: 1, writes: 32 };
 const MANY: Load = Load::Callers { callers: 64, writes: 48 };
 const CROWD: Load = Load::Callers { callers: 1024, writes: 8 };
 const RANDOM: Load = Load::Random { per_second: 5000, writes: 500 };
+const RARE: Load = Load::Random { per_second: 1000, writes: 300 };
+const FREQUENT: Load = Load::Random { per_second: 20_000, writes: 2000 };
 
 /// The column of openraft's fastest settings.
 const THEIR_BEST: &str = "openraft, tuned";
 
-/// The number of settings that go on from the trial to the measurement, for each metric.
+const STOLEN: &str = "stolen time";
+
+/// The number of settings that go on from the trial to the measurement.
 const FINALISTS: usize = 3;
 
 pub(super) const OVER_TCP: Work = Work {
@@ -43,9 +48,17 @@ pub(super) const OVER_TCP: Work = Work {
 pub(super) const AT_RANDOM: Work = Work {
     name: "openraft-random",
     title: "the same, with writes that arrive at random",
-    notes: "A write waits for no other. The time is from the call to the answer, and syncs are for one write.",
+    notes: "A write waits for no other. The time is from the call to the answer, and syncs are for one write. *Tuned* \
+            is the setting with the lowest median at that rate, also for the p99. Only a load without stolen time has \
+            a p99.",
     run: |setting, report| {
-        beside_openraft(setting, report, AT_RANDOM.name, Site::LOOPBACK, &[RANDOM])?;
+        beside_openraft(
+            setting,
+            report,
+            AT_RANDOM.name,
+            Site::LOOPBACK,
+            &[RARE, RANDOM, FREQUENT],
+        )?;
         beside_openraft(setting, report, AT_RANDOM.name, NEARBY, &[RANDOM])
     },
 };
@@ -65,7 +78,6 @@ pub(super) const BUILDS: Work = Work {
 
 fn cases_of_builds() -> Vec<(Contender, Site, Vec<Load>)> {
     let few = Load::Callers { callers: 4, writes: 48 };
-    let rare = Load::Random { per_second: 1000, writes: 300 };
     let mixed = Load::Mixed { callers: 64, writes: 48, per_second: 4000, beside: 200 };
     let large = Load::Large { callers: 64, writes: 8, kib: 8 };
     let distant = Site { round_trip: 20 * MILLISECOND, ..Site::LOOPBACK };
@@ -73,11 +85,11 @@ fn cases_of_builds() -> Vec<(Contender, Site, Vec<Load>)> {
         (
             Contender::Defaults,
             Site::LOOPBACK,
-            vec![ONE, few, MANY, CROWD, mixed, large, RANDOM, rare],
+            vec![ONE, few, MANY, CROWD, mixed, large, RANDOM, RARE],
         ),
         (Contender::WithOptions, Site::LOOPBACK, vec![ONE, MANY]),
         (Contender::Defaults, NEARBY, vec![ONE, MANY, RANDOM]),
-        (Contender::Defaults, distant, vec![Load::Callers { callers: 64, writes: 8 }, rare]),
+        (Contender::Defaults, distant, vec![Load::Callers { callers: 64, writes: 8 }, RARE]),
     ];
 
     for (slower_syncs, writes) in [(MILLISECOND, 48), (10 * MILLISECOND, 16)] {
@@ -86,7 +98,7 @@ fn cases_of_builds() -> Vec<(Contender, Site, Vec<Load>)> {
         let three = Site { slower_syncs, ..Site::LOOPBACK };
         let sole = Site { members: 1, ..three };
         cases.extend([
-            (Contender::Defaults, three, vec![one, many, large, rare]),
+            (Contender::Defaults, three, vec![one, many, large, RARE]),
             (Contender::Defaults, Site { is_spread: true, ..three }, vec![many]),
             (Contender::Defaults, sole, vec![many]),
             (Contender::WithWriterThread, sole, vec![one, many, large]),
@@ -116,13 +128,14 @@ fn beside_other_build(
         Contender::Defaults | Contender::Openraft(_) => "",
     };
     for &load in loads {
-        let turns = measure([&mut other, &mut this], load, setting.args.budget(360))?;
-        for metric in Metric::all_of(load) {
+        let (turns, stolen) = measure([&mut other, &mut this], load, setting.args.budget(360))?;
+        for metric in Metric::all_of(load, stolen) {
             let mut row =
                 Row::new(BUILDS.name, format!("{}{site}{variant}", metric.name), metric.unit);
             row.cell("other", turns[0].summary(metric.value));
             row.cell("this", turns[1].summary(metric.value));
             compare(&mut row, ("this", &turns[1]), ("other", &turns[0]));
+            row.text(STOLEN, stolen);
             report.rows.push(row);
         }
     }
@@ -157,24 +170,25 @@ fn beside_openraft(
             tunings.push(*tuning);
             clusters.push(cluster);
         }
-        let turns = measure(clusters, load, setting.args.times(2.0, 360))?;
+        let (turns, stolen) = measure(clusters, load, setting.args.times(2.0, 360))?;
         let [our_turns, option_turns, their_turns @ ..] = &turns[..] else {
             unreachable!("three and more")
         };
 
-        for metric in Metric::all_of(load) {
-            let median = |turns: &Turns| turns.summary(metric.value).p50;
-            let theirs = tunings.iter().zip(their_turns);
-            let fastest = theirs.min_by(|one, other| median(one.1).total_cmp(&median(other.1)));
-            let (best_tuning, best_turns) = fastest.ok_or("no peer")?;
+        // One setting stands for all rows of a load: a user cannot have the median of one and the p99 of another.
+        let theirs = tunings.iter().zip(their_turns);
+        let fastest = theirs.min_by(|one, other| one.1.time().total_cmp(&other.1.time()));
+        let (best_tuning, best_turns) = fastest.ok_or("no peer")?;
 
+        for metric in Metric::all_of(load, stolen) {
             let mut row = Row::new(work, format!("{}{site}", metric.name), metric.unit);
             row.cell(THEIRS, their_turns[0].summary(metric.value));
             row.cell(THEIR_BEST, best_turns.summary(metric.value));
             row.cell(OURS, our_turns.summary(metric.value));
             row.cell(TUNED, option_turns.summary(metric.value));
-            row.note(format!("tuned: {best_tuning}"));
             compare(&mut row, (OURS, our_turns), (THEIR_BEST, best_turns));
+            row.text("tuned setting", best_tuning);
+            row.text(STOLEN, stolen);
             report.rows.push(row);
         }
     }
@@ -187,16 +201,13 @@ fn run_trial(
     load: Load,
     budget: Budget,
 ) -> Result<Vec<&mut (Tuning, Processes)>> {
-    let turns = measure(tuned.iter_mut().map(|(_, cluster)| cluster), load, budget)?;
+    let (turns, _) = measure(tuned.iter_mut().map(|(_, cluster)| cluster), load, budget)?;
 
     let mut is_finalist = vec![false; tuned.len()];
-    for metric in Metric::all_of(load) {
-        let medians = turns.iter().map(|turns| turns.summary(metric.value).p50);
-        let mut ranking: Vec<_> = medians.enumerate().collect();
-        ranking.sort_by(|one, other| one.1.total_cmp(&other.1));
-        for (place, _) in ranking.into_iter().take(FINALISTS) {
-            is_finalist[place] = true;
-        }
+    let mut ranking: Vec<_> = turns.iter().map(Turns::time).enumerate().collect();
+    ranking.sort_by(|one, other| one.1.total_cmp(&other.1));
+    for (place, _) in ranking.into_iter().take(FINALISTS) {
+        is_finalist[place] = true;
     }
     Ok(tuned
         .iter_mut()
@@ -214,13 +225,19 @@ impl Turns {
     fn summary(&self, value: fn(&Measured) -> f64) -> Summary {
         summary(&self.0[1..].iter().map(value).collect::<Vec<_>>())
     }
+
+    /// The median of [`Measured::time`], by which settings are ranked.
+    fn time(&self) -> f64 {
+        self.summary(|turn| turn.time).p50
+    }
 }
 
+/// Returns the turns of each cluster, and the time that was stolen during all of them.
 fn measure<'a>(
     clusters: impl IntoIterator<Item = &'a mut Processes>,
     load: Load,
     budget: Budget,
-) -> Result<Vec<Turns>> {
+) -> Result<(Vec<Turns>, Stolen)> {
     let clusters: Vec<_> = clusters.into_iter().collect();
     let mut all = vec![Turns::default(); clusters.len()];
     let mut contenders: Vec<Turn<'_, Error>> = Vec::new();
@@ -232,9 +249,10 @@ fn measure<'a>(
         }));
     }
 
+    let begun = Ticks::now();
     take_turns(&mut contenders, budget)?;
     drop(contenders);
-    Ok(all)
+    Ok((all, Ticks::now().stolen_since(begun)))
 }
 
 /// What a row shows of each turn.
@@ -249,7 +267,7 @@ impl Metric {
         Self { name, unit: Unit::PerSecond, value: |turn| turn.time }
     }
 
-    fn all_of(load: Load) -> Vec<Self> {
+    fn all_of(load: Load, stolen: Stolen) -> Vec<Self> {
         match load {
             Load::Callers { callers, .. } => vec![Self::speed(format!("{callers} at once"))],
             Load::Large { callers, kib, .. } => {
@@ -260,14 +278,14 @@ impl Metric {
             }
             Load::Random { per_second, .. } => {
                 let unit = Unit::Microseconds;
-                vec![
-                    Self {
-                        name: format!("median at {per_second}/s"),
-                        unit,
-                        value: |turn| turn.time,
-                    },
-                    Self { name: format!("p99 at {per_second}/s"), unit, value: |turn| turn.p99 },
-                ]
+                let median = Self {
+                    name: format!("median at {per_second}/s"),
+                    unit,
+                    value: |turn| turn.time,
+                };
+                let p99 =
+                    Self { name: format!("p99 at {per_second}/s"), unit, value: |turn| turn.p99 };
+                if stolen.allows_p99() { vec![median, p99] } else { vec![median] }
             }
         }
     }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use oarlock_bench_harness::Result;
 use oarlock_bench_harness::machine::processor_time;
 use oarlock_bench_harness::report::{Report, Row, Unit, digits};
+use oarlock_bench_harness::steal::Ticks;
 use oarlock_bench_harness::turns::summary;
 use oarlock_bench_harness::work::{Setting, Work};
 
@@ -179,10 +180,12 @@ fn measure(
     // Every value stays in the history, so large ones get less time.
     let is_large = case.data.value_len > TINY.value_len;
     let budget = setting.args.times(if is_large { 1.0 } else { 1.6 }, 200);
+    let begun = Ticks::now();
     let times = by_turns(&mut clusters, budget, |cluster, times| {
         times.push(cluster.turn()?);
         Ok(())
     })?;
+    let stolen = Ticks::now().stolen_since(begun);
     let mut cpu = Vec::new();
     for (cluster, before) in clusters.iter().zip(cpu_before) {
         cpu.push([(cluster.members_cpu()? - before) / cluster.calls as f64]);
@@ -199,7 +202,10 @@ fn measure(
     }
     ratio(&mut row, "CPU vs etcd", &cpu, (OURS, ETCD));
     let tails = clusters.iter().map(|cluster| (cluster.name, &cluster.tails[..])).collect();
-    ratio(&mut row, "p99 vs etcd", &tails, (OURS, ETCD));
+    if stolen.allows_p99() {
+        ratio(&mut row, "p99 vs etcd", &tails, (OURS, ETCD));
+    }
+    row.text("stolen time", stolen);
     for cluster in &clusters {
         row.note(format!(
             "{}: p99 {} ms; the clients took {} cores",
