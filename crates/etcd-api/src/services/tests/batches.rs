@@ -260,21 +260,29 @@ async fn unread_ranges_hold_the_memory_of_their_connection() {
     for level in [Level::Latest, Level::History] {
         let served = Served::start(ROOMY).await;
         served.fake.kv().raise(level);
-        check_unread_ranges(&served).await;
+        check_unread_answers(&served, Method::Range, &get("k")).await;
     }
 }
 
-async fn check_unread_ranges(served: &Served) {
+#[tokio::test]
+async fn unread_transactions_hold_the_memory_of_their_connection() {
+    let served = Served::start(ROOMY).await;
+    served.fake.kv().raise(Level::History);
+    check_unread_answers(&served, Method::Txn, &read_only(vec![get("k")])).await;
+}
+
+/// `request` reads the key `k`.
+async fn check_unread_answers(served: &Served, method: Method, request: &impl Message) {
     const ANSWER_KIB: u32 = 512;
     // The key and its overhead take the last KiB.
     served.kv().put(put("k", vec![0; (ANSWER_KIB as usize - 1) << 10])).await.expect("served");
     let connection = Connection::with_window(served, 1 << 10).await;
     let mut unread = Vec::new();
     for _ in 0..oarlock_grpc::BudgetLimits::default().connection_kib / ANSWER_KIB {
-        let head = timeout(BOUND, connection.call(Method::Range, &get("k"))).await;
+        let head = timeout(BOUND, connection.call(method, request)).await;
         unread.push(head.expect("there is memory").expect("the connection lives"));
     }
-    let mut waiting = connection.call(Method::Range, &get("k"));
+    let mut waiting = connection.call(method, request);
     let early = timeout(Duration::from_millis(200), &mut waiting).await;
     assert!(early.is_err(), "B1: an answer beyond the connection's memory");
     drop(unread);
