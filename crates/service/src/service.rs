@@ -41,7 +41,8 @@ use serde::de::DeserializeOwned;
 ///
 /// - **A new command.** Add a variant.
 /// - **A new field in a command.** Give it `#[serde(default)]`. Old members do not see it, so
-///   [`version`](Self::version) must return the new version whenever the field differs from its default.
+///   [`version`](Self::version) must return the new version whenever the field differs from its default. This
+///   holds for named fields only: a longer tuple, tuple struct or tuple variant is a changed type.
 /// - **A new field in the state.** Give it `#[serde(default)]`. Only commands of the new version, or a migration, may
 ///   change it. The default must not read a clock or be random.
 /// - **A changed rule.** Keep both rules, and choose by [`Entry::version`] in [`apply_at`](Self::apply_at).
@@ -49,7 +50,8 @@ use serde::de::DeserializeOwned;
 ///   name but writes the new one, which old members do not know.
 /// - **A changed type.** Old members have to read what the new type writes. They do for a wider integer up to 64 bits,
 ///   while the values fit. They do not for another kind of value, as from `u64` to `u128`, a float or a decimal, or
-///   from a tuple variant to a struct variant. For those, add a new command, or a new field and a migration.
+///   from a tuple variant to a struct variant. Nor do they read a longer tuple, and no warning says so. For those,
+///   add a new command, or a new field and a migration.
 /// - **A removed field.** List it in [`REMOVED_FIELDS`](Self::REMOVED_FIELDS).
 /// - **A new structure of the state.** Add one of the [`MIGRATIONS`](Self::MIGRATIONS).
 /// - **A migration that is no longer needed.** Replace it by [`REMOVED_MIGRATION`](Self::REMOVED_MIGRATION).

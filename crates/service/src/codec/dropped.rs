@@ -20,6 +20,10 @@ const REPLACEMENT: &[u8] = b"\xa8\0oarlock";
 /// Each trial decodes the whole value. Suspects with the same name, in structs with the same fields, share one.
 const MAX_TRIALS: usize = 256;
 
+/// How many shortened maps are tried within removed fields. Their keys may merge, so these trials only find the
+/// structs among them, whose lost fields need a declaration of their own.
+const MAX_REMOVED_MAPS: usize = 16;
+
 /// How many new fields of a struct are considered as the new name of a stored one, and how many lost keys of a map are
 /// tried.
 const MAX_NEW_NAMES: usize = 16;
@@ -94,6 +98,8 @@ pub(crate) fn find(
         trials: HashMap::new(),
         value_trials: HashSet::new(),
         map_trials: HashMap::new(),
+        maps_left: MAX_TRIALS,
+        removed_maps_left: MAX_REMOVED_MAPS,
         field: None,
         findings: Findings::default(),
     };
@@ -120,6 +126,9 @@ struct Search<'a> {
     value_trials: HashSet<([&'a [u8]; 2], [u8; 2])>,
     /// Whether the keys of a map merge, by its keys in both encodings.
     map_trials: HashMap<[u64; 2], bool>,
+    /// How many more maps may be tried, outside of removed fields and within them.
+    maps_left: usize,
+    removed_maps_left: usize,
     /// The key of the outermost field around the value that is being compared.
     field: Option<&'a [u8]>,
     findings: Findings,
@@ -222,8 +231,7 @@ impl<'a> Search<'a> {
 
     /// Whether a map has come back shorter because several of its keys decode to one. `whole` are both maps.
     ///
-    /// A struct that has lost a field is shorter too, and so is a map that the program filters. But those have a pair
-    /// that is not read.
+    /// A map that the program filters is shorter too, and so is a struct that loses or combines fields.
     fn do_keys_merge(
         &mut self,
         whole: [&'a [u8]; 2],
@@ -237,22 +245,27 @@ impl<'a> Search<'a> {
         if let Some(do_merge) = self.map_trials.get(&shapes) {
             return *do_merge;
         }
-        if self.map_trials.len() == MAX_TRIALS {
-            return false;
+
+        let is_removed = self.is_removed(self.outer_name());
+        let left = if is_removed { &mut self.removed_maps_left } else { &mut self.maps_left };
+        if *left == 0 {
+            return is_removed;
         }
+        *left -= 1;
 
         let do_merge = self.decodes_the_same_with(whole[0], whole[1]) // otherwise it is a wrong counterpart
-            && self.is_each_read(whole[0], &split_by_key(stored, again).1);
+            && self.is_each_an_entry(whole[0], &split_by_key(stored, again).1);
         self.map_trials.insert(shapes, do_merge);
         do_merge
     }
 
-    /// Whether each of these pairs, alone in place of their `map`, gives another value than no pair at all.
-    fn is_each_read(&self, map: &'a [u8], pairs: &[Pair<'a>]) -> bool {
-        let [empty, single] = [0, 1].map(|len| [Marker::FixMap(len).to_u8()]);
+    /// Whether each of these pairs, given twice in place of their `map`, decodes to another value than no pair at all.
+    /// A struct refuses a repeated field. An unknown field, and a pair that is filtered out, make no difference.
+    fn is_each_an_entry(&self, map: &'a [u8], pairs: &[Pair<'a>]) -> bool {
+        let [empty, two] = [0, 2].map(|len| [Marker::FixMap(len).to_u8()]);
         let of_empty = self.hash_with(map, &empty);
         pairs.iter().take(MAX_NEW_NAMES).all(|(key, value)| {
-            let of_pair = self.hash_with(map, &[&single, *key, *value].concat());
+            let of_pair = self.hash_with(map, &[&two, *key, *value, *key, *value].concat());
             of_pair.is_some() && of_pair != of_empty
         })
     }

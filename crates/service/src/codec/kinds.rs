@@ -1,7 +1,7 @@
 //! Finds stored values that a new version writes as another kind of value, such as a number as a text (V8).
 //!
 //! Sets and maps may come back in any order, so values are not paired up. Their kinds are counted instead, for each
-//! key. A new field only raises counts, and a removed one only lowers them. A changed type does both under one key.
+//! place. A new field only raises counts, and a removed one only lowers them. A changed type does both in one place.
 
 use std::collections::{HashMap, HashSet};
 
@@ -21,8 +21,16 @@ enum Kind {
     Map,
 }
 
-/// The innermost key around a value, and whether the value is itself a key of the map there.
-type Place<'a> = (&'a [u8], bool);
+/// Where a value is, whatever the order of sets and maps.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
+struct Place<'a> {
+    /// The innermost key around the value.
+    key: &'a [u8],
+    /// How many arrays lie between that key and the value.
+    depth: usize,
+    /// Whether the value is itself a key of the map there.
+    is_key: bool,
+}
 
 /// How many more values the new encoding has than the stored one, and the outermost key around the first of them.
 type Counts<'a> = HashMap<(Place<'a>, Kind), (i64, &'a [u8])>;
@@ -63,11 +71,14 @@ fn count<'a>(
     counts.entry((place, kind)).or_insert((0, outer.unwrap_or_default())).0 += step;
 
     match token {
-        Token::Array(len) => (0..len).try_for_each(|_| count(rest, place, outer, step, counts)),
+        Token::Array(len) => {
+            let element = Place { depth: place.depth + 1, ..place };
+            (0..len).try_for_each(|_| count(rest, element, outer, step, counts))
+        }
         Token::Map(len) => (0..len).try_for_each(|_| {
             let key = split_value(rest)?;
-            count(&mut &*key, (place.0, true), outer, step, counts)?;
-            count(rest, (key, false), outer.or(Some(key)), step, counts)
+            count(&mut &*key, Place { is_key: true, ..place }, outer, step, counts)?;
+            count(rest, Place { key, ..Place::default() }, outer.or(Some(key)), step, counts)
         }),
         _ => Some(()),
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::tests::upgrade;
+use super::{decode_answer, encode};
 
 fn clock() -> u64 {
     static NOW: AtomicU64 = AtomicU64::new(0);
@@ -94,6 +95,109 @@ fn keys_that_merge_are_told_from_other_maps_that_change() {
         let declared = upgrade::<State>(json, &Vec::from_iter(dropped));
         assert_eq!(declared.findings.dropped, None, "it is declared: {json}");
     }
+}
+
+#[test]
+fn fields_that_the_program_combines_are_no_keys_that_merge() {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Raw {
+        first: String,
+        last: String,
+        name: Option<String>,
+    }
+    #[derive(Serialize, Deserialize)]
+    #[serde(from = "Raw")]
+    struct User {
+        name: String,
+    }
+    impl From<Raw> for User {
+        fn from(Raw { first, last, name }: Raw) -> Self {
+            Self { name: name.unwrap_or_else(|| format!("{first} {last}")) }
+        }
+    }
+
+    let found = upgrade::<BTreeMap<String, User>>(r#"{"user":{"first":"a","last":"b"}}"#, &[]);
+    assert_eq!(found.findings.dropped, None, "V8: a false refusal");
+}
+
+#[test]
+fn a_listed_field_hides_neither_a_later_merge_nor_a_dropped_field_of_its_structs() {
+    #[derive(Serialize, Deserialize)]
+    struct User {
+        name: String,
+    }
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(default)]
+    struct State {
+        listed: Vec<BTreeMap<IpAddr, String>>,
+        usage: BTreeMap<IpAddr, u8>,
+        users: BTreeMap<IpAddr, User>,
+    }
+    let map = |n| format!(r#"{{"FE80::{n}":"a","fe80::{n}":"b"}}"#);
+    let listed = (1..=300).map(map).collect::<Vec<_>>().join(",");
+
+    for (json, dropped) in [
+        (r#"{"users":{"FE80::1":{"name":"a"},"fe80::1":{"name":"b"}}}"#, None),
+        (r#"{"users":{"::1":{"name":"a","mail":"b"}}}"#, Some("mail")),
+        (&format!(r#"{{"listed":[{listed}],"usage":{{"FE80::A":7,"fe80::a":3}}}}"#), Some("usage")),
+        (&format!(r#"{{"listed":[{listed}]}}"#), None),
+    ] {
+        let found = upgrade::<State>(json, &["listed", "users"]);
+        assert_eq!(found.findings.dropped.as_deref(), dropped, "V8: {json:.80}");
+    }
+}
+
+#[test]
+fn a_value_that_becomes_a_list_has_changed_its_kind() {
+    fn one_or_many<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+        #[derive(Deserialize)]
+        #[serde(untagged)]
+        enum Tags {
+            One(String),
+            Many(Vec<String>),
+        }
+        Ok(match Tags::deserialize(from)? {
+            Tags::One(tag) => vec![tag],
+            Tags::Many(tags) => tags,
+        })
+    }
+    #[derive(Serialize, Deserialize)]
+    #[serde(from = "u64")]
+    struct Decimal(u64, u8);
+    impl From<u64> for Decimal {
+        fn from(whole: u64) -> Self {
+            Self(whole, 0)
+        }
+    }
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(default)]
+    struct State {
+        #[serde(deserialize_with = "one_or_many")]
+        tags: Vec<String>,
+        prices: Vec<Decimal>,
+    }
+
+    for (json, changed) in [
+        (r#"{"tags":"a"}"#, Some("tags")),
+        (r#"{"prices":[1,2]}"#, Some("prices")),
+        (r#"{"tags":["a"],"prices":[]}"#, None),
+    ] {
+        assert_eq!(upgrade::<State>(json, &[]).changed_kind.as_deref(), changed, "V8: {json}");
+    }
+}
+
+/// A limit of V8.
+#[test]
+fn a_longer_tuple_is_not_warned_of_although_the_earlier_program_cannot_read_it() {
+    #[derive(Serialize, Deserialize)]
+    struct Longer(u8, u8, #[serde(default)] u8);
+
+    assert_eq!(upgrade::<Longer>("[1,2]", &[]).changed_kind, None);
+
+    let written = encode(Vec::new(), &Longer(1, 2, 0)).expect("it encodes");
+    let error = decode_answer::<(u8, u8)>(&written).expect_err("it is too long");
+    assert!(format!("{error:?}").contains("LengthMismatch"), "{error:?}");
 }
 
 #[test]
