@@ -90,6 +90,27 @@ fn a_fix_that_changes_old_commands_is_reported_once_by_each_member() {
     }
 }
 
+/// A limit of V10, which the report has to name.
+#[test]
+fn the_replay_is_checked_against_the_last_hash_whichever_program_took_it() {
+    /// The reports of a start that goes on to take a hash of its own.
+    fn run<S: Service<Command = i64>>(sites: &Sites, amount: i64) -> Vec<String> {
+        let nodes = start::<S>(sites);
+        apply_and_compare(&nodes, amount);
+        until_idle(&nodes[0]);
+        reports_of(&nodes[0])
+    }
+    let sites = Sites::new(1);
+    run::<Account<false>>(&sites, -50);
+
+    assert_eq!(run::<Account<true>>(&sites, 1).len(), 1, "the changed program");
+    assert_eq!(run::<Account<true>>(&sites, 1), [""; 0], "its second start");
+
+    let earlier = run::<Account<false>>(&sites, 1);
+    assert!(matches!(&earlier[..], [line] if line.contains("whichever program")), "{earlier:?}");
+    assert_eq!(run::<Account<false>>(&sites, 1), [""; 0], "the earlier program's second start");
+}
+
 #[test]
 fn a_sole_member_compares_only_after_a_command_and_a_sound_replay_is_not_reported() {
     let sites = Sites::new(1);

@@ -63,7 +63,9 @@ pub(super) fn check(shared: &NodeState, index: u64, replayed: Fingerprint, befor
                  or the state's type has changed without a new version, or `apply` is not deterministic, or depends \
                  on something that a snapshot does not keep. If the program has changed, start the earlier one again \
                  before a snapshot stores this state, and make the change in a new version that keeps the old rule for \
-                 old commands. Otherwise correct the program, and check the state against a backup"
+                 old commands. Otherwise correct the program, and check the state against a backup. The check uses \
+                 the member's last hash, whichever program took it. So the earlier program may log this too, until it \
+                 has taken a hash, and a restart without this error proves nothing"
             );
         }
     };
