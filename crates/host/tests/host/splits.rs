@@ -22,7 +22,7 @@ fn a_lagging_host_applies_several_splits_without_a_snapshot() {
     hosts.pop();
     for parent in 1..=3 {
         wait_until("it splits", || {
-            // The proposal's outcome may be unknown, but a later read on host 1 reveals the outcome.
+            // The outcome may be unknown, even after the read, so this goes on until host 1 runs the child.
             let _ = leader(&hosts, parent).propose(split(parent + 1)).wait();
             hosts[0].group(parent).expect("it runs").read_index().wait().expect("a majority runs");
             hosts[0].group(parent + 1).is_ok()
