@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_core::bootstrap::Answer;
+use oarlock_core::util::ids::random_id;
 use oarlock_membership::{Cluster, same_url};
 use oarlock_transport::{Identity, QUERY_MEMBERS, QueryError, TcpError};
 
@@ -23,6 +24,8 @@ pub(crate) const LOG_TARGET: &str = "oarlock_raftnode::setup";
 pub(crate) const QUERY_PLAN: &str = "oarlock.planned";
 /// Asks where a member's log ends. Only a member that waits for its rescue or its repair sends a payload.
 pub(crate) const QUERY_LOG_END: &str = "oarlock.log-end";
+/// Asks a member that waits to be admitted for a random number, by which it recognizes itself.
+const QUERY_NONCE: &str = "oarlock.nonce";
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A shorter wait is not logged: a peer may be between two steps of its own start.
@@ -52,6 +55,8 @@ pub(crate) struct Evidence {
     pub(crate) peers: Vec<Peer>,
     /// The last answers of the peers that have fallen silent since. Their data is still there.
     pub(crate) departed: Vec<Peer>,
+    /// The URLs of other members at which a joiner has reached itself, as at `localhost`.
+    pub(crate) leading_here: Vec<String>,
     /// The members that dialled before the questions, so that their answers are newer than their dials.
     pub(crate) diallers: Diallers,
     /// How long the member had listened by then.
@@ -110,6 +115,9 @@ impl<'a> Rounds<'a> {
     ) -> Result<T, E> {
         let network = self.asker.network;
         let is_asked = Arc::new(AtomicBool::new(false));
+        let is_joining = self.identity.as_ref().is_some_and(|identity| identity.cluster == 0);
+        let nonce = is_joining.then(|| encoded(random_id()));
+        self.answers.extend(nonce.clone().map(|nonce| (QUERY_NONCE, nonce)));
         let listener = match self.identity.take() {
             Some(identity) => Some(self.port.listen(identity, self.responder(&is_asked))?),
             None => None,
@@ -124,6 +132,7 @@ impl<'a> Rounds<'a> {
             let listened = network.now().saturating_sub(began);
             let diallers = listener.as_ref().map(|port| port.diallers()).unwrap_or_default();
             let peers = self.ask().await;
+            let leading_here = self.urls_answering(nonce.as_ref(), &peers).await;
             if is_asked.swap(false, Ordering::Relaxed) {
                 survivor_asked = Some(listened);
             }
@@ -135,8 +144,15 @@ impl<'a> Rounds<'a> {
 
             let is_peer_busy = listened < self.asker.patience()
                 && peers.iter().any(|peer| matches!(peer.answer, Err(QueryError::Broken { .. })));
-            let evidence =
-                Evidence { peers, departed, diallers, listened, survivor_asked, is_peer_busy };
+            let evidence = Evidence {
+                peers,
+                departed,
+                leading_here,
+                diallers,
+                listened,
+                survivor_asked,
+                is_peer_busy,
+            };
             let next = decide(evidence, &mut self.urls).await?;
 
             let left = began.saturating_add(self.timeout).saturating_sub(network.now());
@@ -158,6 +174,23 @@ impl<'a> Rounds<'a> {
             }
             network.sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// The URLs of the joiners among `peers` that answer with this member's own `nonce`.
+    async fn urls_answering(&self, nonce: Option<&Bytes>, peers: &[Peer]) -> Vec<String> {
+        let joiners = peers.iter().filter(|peer| peer.answer.as_ref().is_ok_and(is_joiner));
+        let urls: Vec<_> = joiners.map(|peer| peer.url.clone()).collect();
+        if nonce.is_none() || urls.is_empty() {
+            return Vec::new();
+        }
+
+        let replies = self.asker.ask_each(&urls, QUERY_NONCE, Bytes::new()).await;
+        let is_own = |reply: &Reply| reply.as_ref().is_ok_and(|theirs| theirs.as_ref() == nonce);
+        urls.into_iter()
+            .zip(replies)
+            .filter(|(_, reply)| is_own(reply))
+            .map(|(url, _)| url)
+            .collect()
     }
 
     /// Updates the last answers, by URL, with those of this round. Returns those of the peers that are silent now.
@@ -212,6 +245,11 @@ impl<'a> Rounds<'a> {
         }
         peers
     }
+}
+
+/// The answer to [`QUERY_NONCE`].
+fn encoded(nonce: u64) -> Bytes {
+    nonce.to_string().into()
 }
 
 fn log_wait(reason: &str, is_long: bool, left: Duration) {
@@ -274,5 +312,16 @@ impl Peer {
 
     pub(crate) fn is_at(&self, urls: &[String]) -> bool {
         urls.iter().any(|url| same_url(url, &self.url))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_query_for_a_nonce_keeps_its_bytes() {
+        assert_eq!(QUERY_NONCE, "oarlock.nonce");
+        assert_eq!(encoded(u64::MAX), "18446744073709551615");
     }
 }

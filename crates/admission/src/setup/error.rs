@@ -11,6 +11,7 @@ use oarlock_membership::{InitialError, JoinError, Levels, UrlFault};
 use oarlock_transport::{QueryError, TcpError};
 use oarlock_wal::{Error as WalError, snapshot::Error as FileError};
 
+use super::MemberList;
 use crate::{SurveyError, markers};
 
 /// A refused rescue leaves its marker, so that a supervisor's repetitions rescue nothing (M18).
@@ -344,6 +345,10 @@ pub enum SetupError {
         /// The member's URLs in its log.
         recorded: Vec<String>,
     },
+    /// The peers' cluster spells the list in this way. The start then asks again, so no call returns this.
+    #[doc(hidden)]
+    #[error("the cluster spells the URLs of the listed members in another way")]
+    Respelled(MemberList),
 }
 
 oarlock_logstore::debug_as_message!(SetupError);

@@ -19,6 +19,12 @@ pub(super) const QUERY_JOIN: &str = "oarlock.join";
 /// Asks whether a member id has acknowledged anything. Only a leader answers, after a read index.
 pub(super) const QUERY_ACKNOWLEDGED: &str = "oarlock.acknowledged";
 
+/// Why a listed URL at which the member has reached itself holds it up.
+const LEADS_HERE: &str = "leads to this member itself: list the other member at a URL that this machine reaches. If \
+    the cluster has recorded this URL, first change it there (etcdctl member update). If that fails because adding \
+    this member has cost a sole member its majority, stop that one, rescue it (oarlock rescue), start it, change its \
+    URL, and add this member again";
+
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct JoinRequest {
     pub(super) url: String,
@@ -91,6 +97,7 @@ impl StartingMember<'_> {
             let error = SetupError::NoCluster { silent: Vec::new(), reasons: vec![reason.clone()] };
             return Ok(Next::Wait(format!("waiting, because {reason}"), error));
         }
+        self.check_spelling(&evidence)?;
 
         let only_joins = applicant == Applicant::Joiner
             && matches!(self.intent.goal, Goal::Join | Goal::JoinAsListed);
@@ -115,9 +122,13 @@ impl StartingMember<'_> {
             return Err(failures.remove(0));
         }
 
-        let advice = waits::advice(&evidence, &self.intent, applicant);
+        // The member that such a URL stands for was not asked, and may well have the data.
+        let is_misled = !evidence.leading_here.is_empty();
+        let advice = waits::advice(&evidence, &self.intent, applicant).filter(|_| !is_misled);
         for peer in evidence.peers.into_iter().filter(|peer| peer.cluster().is_none()) {
-            if let Some(reason) = waits::without_cluster(&peer, applicant) {
+            if evidence.leading_here.contains(&peer.url) {
+                reasons.push(format!("{} {LEADS_HERE}", peer.url));
+            } else if let Some(reason) = waits::without_cluster(&peer, applicant) {
                 reasons.push(format!("{} {reason}", peer.url));
             }
             if let Err(error) = peer.answer {
@@ -133,7 +144,10 @@ impl StartingMember<'_> {
         // A plain join reports one peer's error. An answer says more than a member that is down.
         let failure =
             failures.into_iter().min_by_key(|error| matches!(error, SetupError::Unreachable(_)));
-        let error = failure.filter(|_| only_joins);
+        let error = failure.filter(|error| {
+            let hides_cause = is_misled && matches!(error, SetupError::Unreachable(_));
+            only_joins && !hides_cause
+        });
         Ok(Next::Wait(text, error.unwrap_or(SetupError::NoCluster { silent, reasons })))
     }
 
@@ -175,8 +189,8 @@ impl StartingMember<'_> {
     }
 
     /// Whether the cluster expects a member at this URL that is not among the `earlier` members, and of which a leader
-    /// confirms that it has never run.
-    pub(super) async fn is_expected(&self, earlier: Option<&Cluster>) -> bool {
+    /// confirms that it has never run. The only error is another spelling of the list.
+    pub(super) async fn is_expected(&self, earlier: Option<&Cluster>) -> Result<bool, SetupError> {
         let ask = async |url: &str, evidence: &Evidence| {
             let (id, cluster) = match self.join_at(url, evidence, false).await {
                 Ok(Boot::Join { id, cluster }) => (id, cluster),
@@ -189,7 +203,10 @@ impl StartingMember<'_> {
             Ok(is_unused && earlier.is_none_or(|earlier| earlier.member(id).is_none()))
         };
         let rounds = self.rounds(DEFAULT_TIMEOUT);
-        self.until_granted(rounds, Applicant::Joiner, ask).await.unwrap_or(false)
+        match self.until_granted(rounds, Applicant::Joiner, ask).await {
+            Err(error @ SetupError::Respelled(_)) => Err(error),
+            answer => Ok(answer.unwrap_or(false)),
+        }
     }
 
     /// Asks one member for admission, also as a late founder, or as a member that is to `replace` its predecessor.

@@ -31,6 +31,7 @@ mod peers;
 mod repair;
 mod rescue;
 mod restored;
+mod spelling;
 mod waits;
 
 mod handler;

@@ -9,6 +9,7 @@ use oarlock_membership::Levels;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::spelling::Respell;
 use super::{Application, Intent, SetupError};
 use crate::ask::{Asker, Reply};
 use crate::network::PeerPort;
@@ -26,6 +27,8 @@ pub(super) struct StartingMember<'a> {
     pub(super) port: &'a dyn PeerPort,
     /// Whether it has asked to replace the member that has run at its URL.
     pub(super) is_replacement: Cell<bool>,
+    /// How the program compares URLs by address, if it does.
+    pub(super) respell: Option<Respell>,
 }
 
 impl Asker<'_> {

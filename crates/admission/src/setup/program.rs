@@ -1,8 +1,9 @@
 //! What a start needs from the program around it, and what it returns.
 
 use oarlock_core::SnapshotView;
-use oarlock_core::bootstrap::{BootError, Recovered, Remedy, Unwelcome};
+use oarlock_core::bootstrap::{BootError, Recovered, Remedy, Unwelcome, inspect};
 use oarlock_logstore::WalStore;
+use oarlock_membership::Member;
 
 use super::{DataFault, Disk, MemberList, SetupError};
 
@@ -67,6 +68,18 @@ pub struct Started {
     pub is_replacement: bool,
     /// Whether the peers list another member at its URL. Only the node can tell whether the two have moved.
     pub may_be_misplaced: bool,
+}
+
+impl Started {
+    /// The members with the latest URLs that are known before the replay.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn latest_members(&self) -> Vec<Member> {
+        let Self { log, recovered, .. } = self;
+        // The result of a rescue has no update from after the snapshot, so its log is read again.
+        let reread = recovered.rescued.as_ref().and_then(|_| inspect(log, &*log.snapshots()).ok());
+        reread.as_ref().unwrap_or(recovered).latest_members()
+    }
 }
 
 /// The error of a step.

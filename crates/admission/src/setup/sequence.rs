@@ -14,8 +14,9 @@ use super::peers::StartingMember;
 use super::plan::{self, Booted, Marker, Obstacle, Progress, Question, Step};
 use super::repair::{Claim, HAS_ONLY_COPY};
 use super::rescue::{RescueNeed, Survivor};
+use super::spelling::Respell;
 use super::{
-    Cause, Damage, DataFault, Disk, Goal, Intent, LOG_TARGET, Program, Refused, Rescue,
+    Cause, Damage, DataFault, Disk, Goal, Intent, LOG_TARGET, MemberList, Program, Refused, Rescue,
     RescueGuard, SetupError, Started,
 };
 use crate::ask::Asker;
@@ -24,6 +25,9 @@ use crate::network::{Network, PeerPort};
 
 /// The plan is a function of the steps that were carried out, so no input can break its order.
 const IN_ORDER: &str = "the plan has chosen the step that provides this";
+
+/// How often a start takes another spelling of its list. Peers that disagree could otherwise keep it asking for ever.
+const MAX_RESPELLINGS: usize = 16;
 
 /// One start of a member.
 pub struct Start<'a, P: Program> {
@@ -40,6 +44,7 @@ pub struct Start<'a, P: Program> {
     recovered: Option<Recovered>,
     damage: Option<Damage<P::Error>>,
     may_be_misplaced: bool,
+    respellings: usize,
 }
 
 impl<P: Program> fmt::Debug for Start<'_, P> {
@@ -59,7 +64,13 @@ impl<'a, P: Program> Start<'a, P> {
         let disk = program.disk();
         let asker = Asker { network, timeout: intent.answer_timeout };
         Self {
-            member: StartingMember { intent, asker, port, is_replacement: Cell::new(false) },
+            member: StartingMember {
+                intent,
+                asker,
+                port,
+                is_replacement: Cell::new(false),
+                respell: None,
+            },
             program,
             directory: disk.inspect(),
             disk,
@@ -71,7 +82,16 @@ impl<'a, P: Program> Start<'a, P> {
             recovered: None,
             damage: None,
             may_be_misplaced: false,
+            respellings: 0,
         }
+    }
+
+    /// Lets a member that joins, or repairs itself, take the spelling that its cluster has for the listed URLs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn respelling(mut self, respell: Respell) -> Self {
+        self.member.respell = Some(respell);
+        self
     }
 
     /// Gives up the present data. A program calls this first if the damage has ended its last run.
@@ -121,6 +141,10 @@ impl<'a, P: Program> Start<'a, P> {
 
         match done {
             Ok(()) => Ok(None),
+            Err(Cause::Setup(SetupError::Respelled(members))) => {
+                self.take_spelling(members);
+                Ok(None)
+            }
             Err(cause) if self.damage.is_some() => Err(self.end_repair(cause, is_local_check)),
             Err(cause) => match self.report_if_damage(cause) {
                 Ok(()) => Ok(None),
@@ -131,6 +155,18 @@ impl<'a, P: Program> Start<'a, P> {
 
     fn next_step(&self) -> Step {
         plan::next(&self.member.intent, &self.directory, &self.progress)
+    }
+
+    /// The plan then chooses the interrupted question again. A repair begins anew with its confirmation.
+    fn take_spelling(&mut self, members: MemberList) {
+        log::info!(target: LOG_TARGET, "the cluster spells the listed members as {members:?}");
+        self.member.intent.set_members(members);
+        self.progress.confirmed = None;
+
+        self.respellings += 1;
+        if self.respellings == MAX_RESPELLINGS {
+            self.member.respell = None;
+        }
     }
 
     fn open_log(&mut self) -> Result<(), Cause<P::Error>> {
@@ -239,7 +275,7 @@ impl<'a, P: Program> Start<'a, P> {
             Question::Restored { is_rescue } => self.ask_as_restored(is_rescue).await?,
             Question::ExpectsNewMember => {
                 let earlier = disk.members_in_snapshot();
-                progress.expects_new_member = Some(member.is_expected(earlier.as_ref()).await);
+                progress.expects_new_member = Some(member.is_expected(earlier.as_ref()).await?);
             }
             Question::Belongs => {
                 let recovered = self.recovered.as_ref().expect(IN_ORDER);
