@@ -83,7 +83,7 @@ pub(crate) fn is_at(file: &File, path: &Path) -> bool {
 
 fn in_use(dir: &Path) -> Failure {
     let error = format!("another process has locked the data directory {}", dir.display());
-    let help =
-        "stop the member that starts there, or wait for the end of the restore; then try again";
+    let help = "stop the member that starts there, or wait for the end of the restore; then try again. A wrapper \
+        such as `flock DATA_DIR oarlock` holds that lock too: let it lock a file outside the data directory";
     Failure::new(Kind::InUse, error).at(dir, None).help(help)
 }

@@ -44,6 +44,7 @@ fn no_restore_begins_in_the_directory_of_a_waiting_member() {
 
         let (code, last) = fails(&["restore", "never-read", "--data-dir", text(&dir)])?;
         assert_eq!(code, EX_TEMPFAIL, "S8: {last}");
+        assert!(last.to_string().contains("flock"), "a wrapper may hold the lock: {last}");
 
         cluster.members[1].start()?;
         cluster.members[0].wait_healthy(BOUND)
