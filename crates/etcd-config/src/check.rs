@@ -7,8 +7,10 @@ use crate::{
         Cli, Parsed,
         settings::{Setting, Source, has_name},
     },
-    config::Config,
+    config::{Config, DEFAULT_CLUSTER, ListenUrl},
+    data_dir,
     error::ConfigError,
+    wal_dir,
 };
 
 impl Parsed {
@@ -21,18 +23,12 @@ impl Parsed {
     }
 
     /// Checks the certificates of `config`, and for a member without data its place in the initial cluster. Returns a
-    /// line for each flag, with its value and source. Writes nothing, and uses no network.
+    /// line for each flag, with its value and source. Writes nothing, and resolves only names that a start would.
     ///
     /// # Errors
     /// A start would fail for that reason.
     pub fn check(&self, config: &Config) -> Result<String, ConfigError> {
-        let ports = [&config.client_certificates, &config.peer_certificates];
-        let mut checked = ports.into_iter().flatten().try_for_each(|port| port.check());
-        if config.discovery.is_none() && matches!(config.member_dir().try_exists(), Ok(false)) {
-            checked = checked.and(config.check_initial()).and(config.check_can_dial());
-        }
-        checked.map_err(|error| self.with_sources(error))?;
-
+        let config = &checked(config).map_err(|error| self.with_sources(error))?;
         Ok(Cli::command().get_arguments().map(|arg| self.describe(arg, config)).collect())
     }
 
@@ -76,11 +72,47 @@ impl Parsed {
     }
 }
 
+impl Config {
+    /// Whether the member has a log, or a database of etcd's to import. A directory `member` alone is no data: it may
+    /// be a mount point. A directory that cannot be listed counts as data, and is left to the start.
+    pub fn may_have_data(&self) -> bool {
+        let log_dir = self.wal_dir.as_ref().map(|dir| wal_dir::log_dir(&self.data_dir, dir));
+        log_dir.is_some_and(|dir| wal_dir::has_log(&dir).unwrap_or(true))
+            || data_dir::may_have_log(&self.member_dir())
+            || data_dir::database(&self.data_dir).is_file()
+    }
+}
+
+/// The configuration with which the member would start.
+fn checked(config: &Config) -> Result<Config, ConfigError> {
+    let config = config.for_start();
+    let ports = [&config.client_certificates, &config.peer_certificates];
+    ports.into_iter().flatten().try_for_each(|port| port.check())?;
+    if config.discovery.is_some() || config.may_have_data() {
+        return Ok(config);
+    }
+
+    let config = config.with_listed_urls()?;
+    config.check_can_dial()?;
+    Ok(config)
+}
+
+fn joined(urls: &[ListenUrl]) -> String {
+    urls.iter().map(|listen| listen.url.as_str()).collect::<Vec<_>>().join(",")
+}
+
 /// The line that shows the flag `name` with its value, and where that comes from.
 fn line(name: &str, value: &str, source: &dyn std::fmt::Display, config: &Config) -> String {
     let value = match name {
         "auth-token" => without_keys(value),
         "max-request-bytes" => config.max_request_bytes.to_string(),
+        "listen-peer-urls" => joined(&config.listen_peer),
+        "listen-client-urls" => joined(&config.listen_client),
+        "listen-client-http-urls" => joined(&config.listen_client_http),
+        "listen-metrics-urls" => joined(&config.listen_metrics),
+        "initial-advertise-peer-urls" => config.advertise_peer.join(","),
+        "advertise-client-urls" => config.advertise_client.join(","),
+        "initial-cluster" if value == DEFAULT_CLUSTER => sole_founder(config),
         _ => value.to_owned(),
     };
 
@@ -96,12 +128,15 @@ fn default_value(arg: &Arg, config: &Config) -> String {
         "snapshot-catchup-entries" => config.snapshot_catchup.to_string(),
         "enable-lease-checkpoint" => config.lease_checkpoints.to_string(),
         "log-format" if config.is_log_json => "json".to_owned(),
-        "initial-cluster" => {
-            let own = config.initial_cluster.iter().flat_map(|(_, urls)| urls);
-            own.map(|url| format!("{}={url}", config.name)).collect::<Vec<_>>().join(",")
-        }
+        "initial-cluster" => sole_founder(config),
         _ => arg.get_default_values().iter().map(|value| value.to_string_lossy()).collect(),
     }
+}
+
+/// The list of a member whose flags name no other.
+fn sole_founder(config: &Config) -> String {
+    let own = config.initial_cluster.iter().flat_map(|(_, urls)| urls);
+    own.map(|url| format!("{}={url}", config.name)).collect::<Vec<_>>().join(",")
 }
 
 /// The value of `--auth-token` without anything that may be a secret, given by mistake in place of a file.

@@ -24,7 +24,7 @@ mod check;
 mod config;
 pub use config::{
     Certificates, Config, Discovery, ForceNew, InitialState, ListenAddress, ListenUrl, Retention,
-    TokenKind, UsersConfig, member_dir,
+    TokenKind, UsersConfig, member_dir, respell,
 };
 
 mod data_dir;

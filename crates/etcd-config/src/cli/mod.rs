@@ -158,11 +158,13 @@ pub struct ServeFlags {
     #[arg(long, value_name = "URLS", default_value = "", hide_default_value = true)]
     #[arg(help_heading = MEMBER)]
     pub listen_client_http_urls: String,
-    /// URLs at which the other members reach this one.
+    /// URLs at which the other members reach this one. Beside a listener on 0.0.0.0, the default becomes the machine's
+    /// address.
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
     #[arg(help_heading = CLUSTERING)]
     pub initial_advertise_peer_urls: String,
-    /// URLs at which clients reach this member.
+    /// URLs at which clients reach this member. Beside a listener on 0.0.0.0, the default becomes the machine's
+    /// address.
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2379")]
     #[arg(help_heading = CLUSTERING)]
     pub advertise_client_urls: String,
@@ -193,8 +195,8 @@ pub struct ServeFlags {
     #[arg(help_heading = CLUSTERING)]
     pub moved_members: Option<String>,
     /// How long to listen for members that know this one before it bootstraps a cluster, in case it has lost its data.
-    /// --force-new-cluster listens as long [default: 2.5s with --initial-cluster or --initial-advertise-peer-urls,
-    /// otherwise 0].
+    /// --force-new-cluster listens as long [default: 2.5s with --initial-cluster, --initial-advertise-peer-urls or a
+    /// listener for peers on 0.0.0.0, otherwise 0].
     #[arg(long, value_parser = go::duration, value_name = "TIME")]
     #[arg(help_heading = CLUSTERING)]
     pub founding_delay: Option<Duration>,

@@ -132,7 +132,7 @@ impl Certificates {
 
         let own = SelfSigned::new(data_dir.join("fixtures/peer"), hosts);
         let Some(mut certificates) = port.certificates(flags, own)? else { return Ok(None) };
-        certificates.role = Role::Member { hosts: dialled_at };
+        certificates.set_dialled_at(dialled_at);
 
         if certificates.self_signed.is_some() {
             if port.trusted_ca.is_given() {
@@ -167,6 +167,11 @@ impl Certificates {
         let tls = Tls::load(self.options.clone());
         tls.and_then(|tls| tls.check_own(self.role.clone()).map(|()| tls))
             .map_err(|error| self.failure(&error))
+    }
+
+    /// Names the hosts at which the other members dial this one with TLS.
+    pub(super) fn set_dialled_at(&mut self, hosts: Vec<String>) {
+        self.role = Role::Member { hosts };
     }
 
     pub(super) const fn is_self_signed(&self) -> bool {

@@ -3,18 +3,16 @@
 //! etcd leaves out a service whose lookup fails, and a target without an address. Founders could then have different
 //! lists, and found several clusters. Here a failed lookup fails the start, and every target counts.
 
-use std::net::{SocketAddr, ToSocketAddrs};
-
-use oarlock_membership::same_urls;
-
-use super::{Config, resolver::Resolver, urls::split};
+use super::{
+    Config, DEFAULT_CLUSTER,
+    addresses::Lookup,
+    resolver::Resolver,
+    wildcard::{DEFAULT_PEER_URL, Origin},
+};
 use crate::{
     cli::ServeFlags,
     error::{ConfigError, ErrorKind, invalid},
 };
-
-/// The `--initial-cluster` of etcd's defaults, which it takes for none.
-const ETCD_DEFAULT_CLUSTER: &str = "default=http://localhost:2380";
 
 /// The names of the SRV records for members with TLS, and without.
 #[derive(Clone, Debug)]
@@ -31,7 +29,7 @@ impl Discovery {
             return Ok(None);
         }
         let listed = flags.initial_cluster.as_deref().unwrap_or_default();
-        if !listed.is_empty() && listed != ETCD_DEFAULT_CLUSTER {
+        if !listed.is_empty() && listed != DEFAULT_CLUSTER {
             return Err(invalid("--discovery-srv and --initial-cluster exclude each other")
                 .help("let either DNS or the list name the founders"));
         }
@@ -71,7 +69,7 @@ fn failed(message: std::fmt::Arguments<'_>) -> ConfigError {
 
 impl Config {
     /// The configuration of a member without data, with the founders that `--discovery-srv` finds. Blocks for as long
-    /// as the timeouts in `/etc/resolv.conf` allow.
+    /// as the timeouts in `/etc/resolv.conf` allow, and for the lookup of the targets.
     ///
     /// # Errors
     /// A lookup failed, or no record is this member's.
@@ -96,8 +94,10 @@ impl Config {
         let found = urls.join(",");
         log::info!(target: "oarlock_server::discovery", "the SRV records name the members {found}");
 
-        let (own, others): (Vec<_>, Vec<_>) =
-            urls.into_iter().partition(|url| self.advertises(url));
+        let mut own = at_addresses_of(&self.advertise_peer, &urls);
+        if own.is_empty() && self.peer_origin != Origin::Flag {
+            own = at_addresses_of(&[DEFAULT_PEER_URL.to_owned()], &urls); // as in a list
+        }
         if own.is_empty() {
             let name = &self.name;
             let advertised = self.advertise_peer.join(",");
@@ -108,40 +108,27 @@ impl Config {
         }
 
         // Records have no names. Each member publishes its own, and the ids depend only on URLs and token.
-        let others = others.into_iter().map(|url| (url.clone(), vec![url]));
+        let others = urls.into_iter().filter(|url| !own.contains(url));
+        let others = others.map(|url| (url.clone(), vec![url]));
         let initial_cluster = others.chain([(self.name.clone(), own.clone())]).collect();
         Ok(Self { initial_cluster, advertise_peer: own, ..self.clone() })
     }
-
-    fn advertises(&self, url: &str) -> bool {
-        self.advertise_peer.iter().any(|own| is_same_port(own, url))
-    }
 }
 
-/// Whether two URLs have one scheme, and are spelled alike or resolve to a common address.
-fn is_same_port(one: &str, other: &str) -> bool {
-    let has_same_scheme = split(one).0 == split(other).0;
-    let has_same_port = one.rsplit(':').next() == other.rsplit(':').next();
-    if !has_same_scheme || !has_same_port {
-        return false;
-    }
-    if same_urls(&[one.to_owned()], &[other.to_owned()]) {
-        return true;
-    }
-
-    let theirs = addresses(other);
-    addresses(one).iter().any(|address| theirs.contains(address))
-}
-
-/// The addresses to which the host of `url` resolves; none if the lookup fails.
-fn addresses(url: &str) -> Vec<SocketAddr> {
-    let (_, host_port) = split(url);
-    host_port.to_socket_addrs().map(Iterator::collect).unwrap_or_default()
+/// The `records` that lead to one of the `advertised` URLs.
+fn at_addresses_of(advertised: &[String], records: &[String]) -> Vec<String> {
+    let addresses = Lookup::PATIENT.addresses(advertised, records);
+    let is_own = |record: &&String| advertised.iter().any(|own| addresses.are_same(own, record));
+    records.iter().filter(is_own).cloned().collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{net::UdpSocket, thread, time::Duration};
+    use std::{
+        net::{SocketAddr, UdpSocket},
+        thread,
+        time::Duration,
+    };
 
     use super::*;
 
@@ -199,7 +186,7 @@ mod tests {
 
     fn discover(line: &str, servers: &[SocketAddr]) -> Result<Config, ConfigError> {
         let config = config(line)?;
-        config.check_initial().expect_err("nothing is founded without the lookup");
+        config.with_listed_urls().expect_err("nothing is founded without the lookup");
         let mut resolver =
             Resolver::new(b"search other.test svc.test\noptions timeout:5 attempts:1");
         resolver.servers = servers.to_vec();
@@ -217,7 +204,7 @@ mod tests {
         let config = discover(line, &[server]).expect("found");
         assert_eq!(config.other_peer_urls(), ["http://b.test:2", "https://c.test:1"]);
         assert_eq!(config.advertise_peer, ["http://localhost:1"], "as the other founders spell it");
-        config.check_initial().expect("listed");
+        config.with_listed_urls().expect("listed");
         let config = discover(line, &[failing, server]).expect("the second server answers");
         assert_eq!(config.other_peer_urls(), ["http://b.test:2"]);
     }

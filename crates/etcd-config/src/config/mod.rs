@@ -1,6 +1,7 @@
 //! The server's configuration: checked flags, with all defaults.
 
 use std::{
+    net::Ipv4Addr,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -9,8 +10,11 @@ use oarlock_membership::{Levels, parse_initial_cluster, same_urls};
 
 use crate::{
     cli::{ServeFlags, TailChoice, gates, go, logs::Format},
+    data_dir,
     error::{ConfigError, invalid},
 };
+
+mod addresses;
 
 mod certificates;
 pub use certificates::Certificates;
@@ -22,14 +26,23 @@ mod ports;
 mod resolver;
 mod self_signed;
 
+mod spelling;
+pub use spelling::respell;
+
 mod urls;
 pub use urls::{ListenAddress, ListenUrl};
-use urls::{Side, advertised, check_tls, dialable, hosts, listen, urls};
+use urls::{Side, advertised, check_tls, dialable, hosts, listen, secure, urls};
 
 mod users;
 pub use users::{TokenKind, UsersConfig};
 
 mod warnings;
+
+mod wildcard;
+use wildcard::{DEFAULT_CLIENT_URL, DEFAULT_PEER_URL, Origin};
+
+/// etcd's default for `--initial-cluster`, which files of variables often spell out.
+pub(crate) const DEFAULT_CLUSTER: &str = "default=http://localhost:2380";
 
 /// The default number of entries kept behind a snapshot, as in etcd.
 const DEFAULT_CATCHUP_ENTRIES: u64 = 5_000;
@@ -101,10 +114,15 @@ pub struct Config {
     pub listen_metrics: Vec<ListenUrl>,
     /// The URLs at which the other members reach this one.
     pub advertise_peer: Vec<String>,
-    /// The peer URLs that were given explicitly. The default says nothing about the identity of this member.
+    /// Where the peer URLs come from.
+    pub(crate) peer_origin: Origin,
+    /// The peer URLs that were given explicitly. A default or derived one says nothing about the identity of this
+    /// member.
     pub claimed_peer: Vec<String>,
     /// The URLs at which clients reach this member.
     pub advertise_client: Vec<String>,
+    /// Where the client URLs come from.
+    pub(crate) client_origin: Origin,
     /// The name and the peer URLs of each founding member. Empty until `discovery` has looked them up.
     pub initial_cluster: Vec<(String, Vec<String>)>,
     /// Where the founders are looked up, if they are not listed.
@@ -189,13 +207,21 @@ impl Config {
     /// # Errors
     /// A flag is not valid, or contradicts another. The message names it.
     pub fn new(flags: &ServeFlags) -> Result<Self, ConfigError> {
+        Self::on_machine(flags, wildcard::default_route_address)
+    }
+
+    /// `address` finds the address of the machine.
+    fn on_machine(
+        flags: &ServeFlags,
+        address: fn() -> Option<Ipv4Addr>,
+    ) -> Result<Self, ConfigError> {
         check_basics(flags)?;
 
         let users = UsersConfig::new(flags)?;
         let data_dir = flags
             .data_dir
             .clone()
-            .unwrap_or_else(|| crate::data_dir::default_dir(&flags.name, flags.wal_dir.as_deref()));
+            .unwrap_or_else(|| data_dir::default_dir(&flags.name, flags.wal_dir.as_deref()));
 
         let advertise_peer = advertised(
             "--initial-advertise-peer-urls",
@@ -204,8 +230,7 @@ impl Config {
         )?;
         dialable("--initial-advertise-peer-urls", &advertise_peer)?;
         let discovery = Discovery::new(flags)?;
-        let initial_cluster =
-            if discovery.is_some() { Vec::new() } else { listed_founders(flags, &advertise_peer)? };
+        let list = if discovery.is_some() { None } else { given_list(flags, &advertise_peer)? };
 
         let listen_peer = listen("--listen-peer-urls", &flags.listen_peer_urls, Side::Members)?;
         let listen_client =
@@ -214,17 +239,44 @@ impl Config {
             listen_if_any("--listen-client-http-urls", &flags.listen_client_http_urls)?;
         let listen_metrics = listen_if_any("--listen-metrics-urls", &flags.listen_metrics_urls)?;
 
+        ports::check_distinct(&[
+            ("--listen-peer-urls", &listen_peer),
+            ("--listen-client-urls", &listen_client),
+            ("--listen-client-http-urls", &listen_client_http),
+            ("--listen-metrics-urls", &listen_metrics),
+        ])?;
+
+        let peer_origin = Origin::of(&advertise_peer, DEFAULT_PEER_URL, &listen_peer, address);
+        let mut entries = list.iter().flatten();
+        let is_listed_so =
+            entries.any(|(name, urls)| *name == flags.name && same_urls(urls, &advertise_peer));
+        // Unlike in etcd, a member that is listed with the default URL keeps it.
+        let keeps_flag = peer_origin == Origin::Flag || is_listed_so;
+        let is_claimed = keeps_flag && flags.is_given("initial-advertise-peer-urls");
+        let advertise_peer =
+            peer_origin.derived(&listen_peer).filter(|_| !keeps_flag).unwrap_or(advertise_peer);
+
+        let has_list = list.is_some() || discovery.is_some();
+        let founding_delay = founding_delay(flags, has_list, peer_origin);
+        let initial_cluster = match list {
+            Some(list) => list,
+            None if discovery.is_some() => Vec::new(),
+            None => vec![(flags.name.clone(), advertise_peer.clone())],
+        };
+
         let for_clients = [&listen_client[..], &listen_client_http, &listen_metrics].concat();
         let advertise_client =
             advertised("--advertise-client-urls", &flags.advertise_client_urls, Side::Clients)?;
+        let client_origin =
+            Origin::of(&advertise_client, DEFAULT_CLIENT_URL, &listen_client, address);
+        let advertise_client = client_origin.derived(&listen_client).unwrap_or(advertise_client);
         let client_hosts = hosts(&for_clients, &advertise_client);
         let client_certificates = Certificates::for_clients(&flags.tls, &data_dir, client_hosts)?;
 
         let peer_hosts = hosts(&listen_peer, &advertise_peer);
-        let mut secure_peer = advertise_peer.clone();
-        secure_peer.retain(|url| url.starts_with("https:"));
+        let dialled_at = hosts([], &secure(&advertise_peer));
         let peer_certificates =
-            Certificates::for_members(&flags.tls, &data_dir, peer_hosts, hosts([], &secure_peer))?;
+            Certificates::for_members(&flags.tls, &data_dir, peer_hosts, dialled_at)?;
 
         check_tls(&listen_peer, peer_certificates.as_ref(), "--peer-cert-file, --peer-key-file")?;
         check_tls(&for_clients, client_certificates.as_ref(), "--cert-file, --key-file")?;
@@ -235,15 +287,13 @@ impl Config {
             listen_client_http,
             listen_metrics,
             advertise_client,
-            claimed_peer: if flags.is_given("initial-advertise-peer-urls") {
-                advertise_peer.clone()
-            } else {
-                Vec::new()
-            },
+            client_origin,
+            claimed_peer: if is_claimed { advertise_peer.clone() } else { Vec::new() },
             advertise_peer,
+            peer_origin,
             initial_cluster,
             discovery,
-            founding_delay: founding_delay(flags),
+            founding_delay,
             moved_members: moved_members(flags, peer_certificates.is_some())?,
             initial_state: initial_state(flags)?,
             token: flags.initial_cluster_token.clone(),
@@ -312,33 +362,11 @@ impl Config {
         member_dir(&self.data_dir)
     }
 
-    /// Makes the checks that matter only for a member without data: the initial cluster must contain this member with
-    /// the URLs that it advertises (etcd's `VerifyBootstrap` and `VerifyJoinExisting`).
-    ///
-    /// # Errors
-    /// The member is not listed, or with other URLs.
-    pub fn check_initial(&self) -> Result<(), ConfigError> {
-        let Some((_, listed)) = self.initial_cluster.iter().find(|(name, _)| *name == self.name)
-        else {
-            return Err(invalid(format!(
-                "could not find the local name {:?} in --initial-cluster",
-                self.name
-            ))
-            .help(
-                "list this member as name=peer-url, or give --name the name it has in the list",
-            ));
-        };
-
-        if !same_urls(listed, &self.advertise_peer) {
-            return Err(invalid(format!(
-                "--initial-cluster has {}={} but --initial-advertise-peer-urls is {}",
-                self.name,
-                listed.join(","),
-                self.advertise_peer.join(",")
-            ))
-            .help("make the two agree: they are how the other members reach this one"));
-        }
-        Ok(())
+    /// The client URLs for the list of members. etcd sorts them.
+    pub fn published_client_urls(&self) -> Vec<String> {
+        let mut urls = self.advertise_client.clone();
+        urls.sort_unstable();
+        urls
     }
 
     /// Checks that this member can dial the URLs of the initial cluster. A start needs that, but a restore does not.
@@ -386,7 +414,7 @@ impl Config {
 
 /// The directory of log and snapshots within a data directory.
 pub fn member_dir(data_dir: &Path) -> PathBuf {
-    crate::data_dir::member_dir(data_dir)
+    data_dir::member_dir(data_dir)
 }
 
 /// Checks the name, the times and the sizes, and that client URLs are advertised.
@@ -415,20 +443,24 @@ fn check_basics(flags: &ServeFlags) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Reads `--initial-cluster`. Without it, this member is the only founder.
-fn listed_founders(
-    flags: &ServeFlags,
-    advertise_peer: &[String],
-) -> Result<Vec<(String, Vec<String>)>, ConfigError> {
-    let founders = match &flags.initial_cluster {
-        Some(list) => parse_initial_cluster(list)
-            .map_err(|error| invalid(format!("--initial-cluster: {error}")))?,
-        None => vec![(flags.name.clone(), advertise_peer.to_vec())],
-    };
+/// The name and the peer URLs of each member.
+type List = Vec<(String, Vec<String>)>;
+
+/// Reads `--initial-cluster`. etcd's default counts as not given, unless it describes this member.
+fn given_list(flags: &ServeFlags, advertise_peer: &[String]) -> Result<Option<List>, ConfigError> {
+    let Some(list) = &flags.initial_cluster else { return Ok(None) };
+    let is_default_member =
+        flags.name == "default" && same_urls(advertise_peer, &[DEFAULT_PEER_URL]);
+    if list == DEFAULT_CLUSTER && !is_default_member {
+        return Ok(None);
+    }
+
+    let founders = parse_initial_cluster(list)
+        .map_err(|error| invalid(format!("--initial-cluster: {error}")))?;
     for (_, urls) in &founders {
         dialable("--initial-cluster", urls)?;
     }
-    Ok(founders)
+    Ok(Some(founders))
 }
 
 /// Reads a list of further URLs to listen on for clients, which may be empty.
@@ -436,10 +468,11 @@ fn listen_if_any(flag: &str, list: &str) -> Result<Vec<ListenUrl>, ConfigError> 
     if list.is_empty() { Ok(Vec::new()) } else { listen(flag, list, Side::Clients) }
 }
 
-fn founding_delay(flags: &ServeFlags) -> Option<Duration> {
-    // With the default addresses, a member is for a first try, and no other machine could have joined it.
+fn founding_delay(flags: &ServeFlags, has_list: bool, peer_origin: Origin) -> Option<Duration> {
+    // With the default addresses, a member is for a first try, and no other machine could have joined it. One that
+    // listens on 0.0.0.0 may have had a default route before, even if it has none now (M9).
     let may_have_grown =
-        flags.is_given("initial-cluster") || flags.is_given("initial-advertise-peer-urls");
+        has_list || flags.is_given("initial-advertise-peer-urls") || peer_origin != Origin::Flag;
     let default = if may_have_grown { None } else { Some(Duration::ZERO) };
     flags.founding_delay.or(default)
 }

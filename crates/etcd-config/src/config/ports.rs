@@ -1,10 +1,49 @@
-//! Port 0: the system chooses a port, and the member advertises that one.
+//! The ports of a member: no two listeners have the same, and for port 0 the member advertises what the system chooses.
+
+use std::net::SocketAddr;
 
 use super::{
     Config, ListenUrl,
     urls::{split, with_port},
 };
 use crate::error::{ConfigError, invalid};
+
+/// Refuses two listeners that cannot both be opened. `flags` has the name of each flag, and its URLs.
+pub(super) fn check_distinct(flags: &[(&str, &[ListenUrl])]) -> Result<(), ConfigError> {
+    let mut earlier: Vec<(&str, &ListenUrl)> = Vec::new();
+    for &(flag, urls) in flags {
+        for url in urls {
+            let taken = earlier.iter().find(|(other, known)| collide(known, url, *other == flag));
+            if let Some((other, known)) = taken {
+                let error = format!("{other} has {}, and {flag} has {}", known.url, url.url);
+                return Err(invalid(format!("{error}: only one of them can be listened on"))
+                    .help("give one of them another port, or leave it out"));
+            }
+            earlier.push((flag, url));
+        }
+    }
+    Ok(())
+}
+
+/// The URLs of one flag share the listener of their address, and there `[::]` leaves IPv4 to an address beside it.
+fn collide(one: &ListenUrl, other: &ListenUrl, is_one_flag: bool) -> bool {
+    let Some((one, other)) = one.tcp().zip(other.tcp()) else {
+        return one.address == other.address && !is_one_flag;
+    };
+    if one.port() != other.port() || one.port() == 0 {
+        return false;
+    }
+    if one == other {
+        return !is_one_flag;
+    }
+
+    // The BSDs let a single address stand beside the unspecified one.
+    let covers = |wide: SocketAddr, narrow: SocketAddr| {
+        let serves_both = wide.is_ipv6() && !is_one_flag;
+        wide.ip().is_unspecified() && (wide.is_ipv6() == narrow.is_ipv6() || serves_both)
+    };
+    cfg!(target_os = "linux") && (covers(one, other) || covers(other, one))
+}
 
 impl Config {
     /// Gives the advertised URLs with port 0 the ports that the system has chosen. `peer` and `client` are

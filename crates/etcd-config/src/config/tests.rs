@@ -31,7 +31,7 @@ fn defaults_are_etcds() {
     assert_eq!((config.snapshot_count, config.snapshot_catchup), (10_000, 5_000));
     assert_eq!(config.quota_bytes, Some(2 << 30));
     assert!(config.has_default_client_url() && config.pre_vote && config.force_new.is_none());
-    config.check_initial().expect("alone");
+    config.with_listed_urls().expect("alone");
 }
 
 #[test]
@@ -118,17 +118,65 @@ fn a_founder_has_to_be_in_its_own_list() {
         ),
     ];
     for (line, text) in cases {
-        let failure = config(line).expect("in itself valid").check_initial().expect_err(line);
+        let failure = config(line).expect("in itself valid").with_listed_urls().expect_err(line);
         assert!(failure.message.contains(text), "{}", failure.message);
     }
     let spelled = "--initial-cluster default=http://[::1]:2380 --initial-advertise-peer-urls http://[0:0::1]:2380";
-    config(spelled).expect("in itself valid").check_initial().expect("one address");
+    config(spelled).expect("in itself valid").with_listed_urls().expect("one address");
 
     let secure = "--initial-cluster default=http://localhost:2380,b=https://localhost:9";
     let secure = config(secure).expect("in itself valid");
-    secure.check_initial().expect("a restore dials nobody");
+    secure.with_listed_urls().expect("a restore dials nobody");
     let failure = secure.check_can_dial().expect_err("it has no certificate");
     assert!(failure.message.contains("without --peer-cert-file"), "{}", failure.message);
+}
+
+#[test]
+fn a_url_that_is_listed_twice_counts_once() {
+    let twice = "http://127.0.0.2:1,http://127.0.0.1:1,http://127.0.0.2:1";
+    let line = format!("--listen-client-urls {twice} --advertise-client-urls {twice}");
+    let config = config(&line).expect("valid");
+    assert_eq!(config.listen_client.len(), 2, "{:?}", config.listen_client);
+    assert_eq!(config.advertise_client, ["http://127.0.0.2:1", "http://127.0.0.1:1"]);
+    assert_eq!(config.published_client_urls(), ["http://127.0.0.1:1", "http://127.0.0.2:1"]);
+}
+
+#[test]
+fn etcds_default_list_counts_as_not_given_unless_it_describes_the_member() {
+    for (line, name, url) in [
+        ("", "default", "http://localhost:2380"),
+        ("--name m", "m", "http://localhost:2380"),
+        ("--initial-advertise-peer-urls http://10.0.0.1:1", "default", "http://10.0.0.1:1"),
+    ] {
+        let config = config(&format!("--initial-cluster {DEFAULT_CLUSTER} {line}")).expect(line);
+        assert_eq!(config.initial_cluster, [(name.to_owned(), vec![url.to_owned()])]);
+        config.with_listed_urls().expect(line);
+    }
+}
+
+#[test]
+fn listeners_are_refused_only_if_they_cannot_both_be_opened() {
+    let is_linux = cfg!(target_os = "linux");
+    for (client, metrics, is_refused) in [
+        ("http://127.0.0.1:1", "http://127.0.0.1:1", true),
+        ("http://127.0.0.1:1", "http://localhost:1", true),
+        ("http://127.0.0.1:2380", "", true),
+        ("unix://socket", "unix://socket", true),
+        ("http://0.0.0.0:1", "http://127.0.0.1:1", is_linux),
+        ("http://127.0.0.1:1", "http://[::]:1", is_linux),
+        ("http://0.0.0.0:1,http://127.0.0.1:1", "", is_linux),
+        ("http://127.0.0.1:1,http://localhost:1", "", false),
+        ("http://0.0.0.0:1,http://[::]:1", "", false),
+        ("http://0.0.0.0:1", "http://[::1]:1", false),
+        ("http://127.0.0.1:1", "http://127.0.0.2:1", false),
+        ("http://127.0.0.1:0", "http://127.0.0.1:0", false),
+    ] {
+        let line = format!(
+            "--listen-client-urls {client} --advertise-client-urls http://a:1 --listen-metrics-urls={metrics}"
+        );
+        let error = config(&line).err().map(|error| error.message).unwrap_or_default();
+        assert_eq!(error.contains("only one of them"), is_refused, "{line}: {error}");
+    }
 }
 
 #[test]

@@ -70,8 +70,14 @@ fn checked(
     list: &str,
     check: impl Fn(&str) -> Result<(), String>,
 ) -> Result<Vec<String>, ConfigError> {
-    let urls: Vec<String> =
-        list.split(',').map(|url| url.trim().to_owned()).filter(|url| !url.is_empty()).collect();
+    // As in etcd, a URL that is listed twice counts once.
+    let mut urls: Vec<String> = Vec::new();
+    for url in list.split(',').map(str::trim) {
+        if !url.is_empty() && !urls.iter().any(|known| known == url) {
+            urls.push(url.to_owned());
+        }
+    }
+
     if urls.is_empty() {
         return Err(invalid(format!("{flag} must name at least one URL")));
     }
@@ -143,6 +149,11 @@ pub(super) fn check_tls(
         }
         None => Ok(()),
     }
+}
+
+/// The URLs that begin with `https`.
+pub(super) fn secure(urls: &[String]) -> Vec<String> {
+    urls.iter().filter(|url| split(url).0).cloned().collect()
 }
 
 /// The hosts in these URLs, each once.

@@ -72,14 +72,14 @@ fn goal(config: &Config) -> Goal {
 
 /// Refuses, for `check-config`, what the start of a member without data refuses before it asks anybody.
 pub(crate) fn check_without_data(config: &Config) -> Result<(), Failure> {
-    let is_new = matches!(config.data_dir.join("member").try_exists(), Ok(false));
-    if !is_new || config.discovery.is_some() {
+    if config.may_have_data() {
         return Ok(());
     }
 
     let goal = goal(config);
     let checked = match goal {
         Goal::Rescue(_) => Err(SetupError::NothingToRescue { dir: config.member_dir() }),
+        _ if config.discovery.is_some() => Ok(()),
         Goal::JoinAsListed if config.other_peer_urls().is_empty() => Err(SetupError::NoMembers),
         Goal::Found | Goal::Enter { may_found: true } => {
             let founders = Cluster::from_initial(&config.token, &config.initial_cluster);

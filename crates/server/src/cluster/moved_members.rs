@@ -3,7 +3,7 @@
 use std::{thread, time::Duration};
 
 use oarlock_etcd_api::CommandResult;
-use oarlock_membership::{Cluster, Member};
+use oarlock_membership::{Cluster, Member, same_urls};
 use oarlock_raftnode::{NodeHandle, Observer};
 
 /// The URLs that `--moved-members` has for a member, by its id in hexadecimal or by its name.
@@ -64,17 +64,19 @@ fn warn_once_applied(
 pub(crate) struct Advice {
     /// Whether the member has only ever run alone, and its flags list others. That is no move, and has its own warning.
     pub(crate) is_unexpectedly_alone: bool,
+    /// The peer URLs as the flag spells them. The node may have the spelling from before an update.
+    pub(crate) given: Vec<String>,
 }
 
 impl Observer for Advice {
-    fn peer_urls_differ(&self, listed: &Member, configured: &[String]) {
-        if self.is_unexpectedly_alone {
+    fn peer_urls_differ(&self, listed: &Member, _: &[String]) {
+        if self.is_unexpectedly_alone || same_urls(&listed.peer_urls, &self.given) {
             return;
         }
 
         let id = listed.id;
         let old = listed.peer_urls.join(",");
-        let new = configured.join(",");
+        let new = self.given.join(",");
         log::warn!(
             target: "oarlock_server::moves",
             "--initial-advertise-peer-urls is {new}, but the peer URL in force for this member is {old}. To change \

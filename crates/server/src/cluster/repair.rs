@@ -5,6 +5,7 @@ use std::{ffi::OsStr, path::Path, sync::Arc};
 use oarlock_admission::setup::{DataDir, Disk, JoinRules, SetupError};
 use oarlock_etcd_api::PublishedState;
 use oarlock_etcd_config::{Config, member_dir};
+use oarlock_membership::Member;
 use oarlock_wal::RealVfs;
 
 /// Why a member without peer TLS replaces nobody.
@@ -41,13 +42,13 @@ pub(crate) fn end(config: &Config) -> Result<(), SetupError> {
 }
 
 /// Which members this one replaces, or adds again, at their own request: those of its list, if it has the flag.
-pub(crate) fn rules(config: &Config, state: PublishedState) -> JoinRules {
+pub(crate) fn rules(config: &Config, members: &[Member], state: PublishedState) -> JoinRules {
     if !config.self_repair {
         return JoinRules::default();
     }
 
     let listed = match config.with_discovered_members() {
-        Ok(config) => config.other_peer_urls(),
+        Ok(config) => config.invited_peer_urls(members),
         Err(error) => {
             log::warn!(
                 target: "oarlock_server::start",

@@ -80,8 +80,7 @@ impl Program for ServerProgram<'_> {
             return Ok(None); // a survivor needs no list
         }
 
-        let config = self.config.with_discovered_members()?;
-        config.check_initial()?;
+        let config = self.config.with_discovered_members()?.with_listed_urls()?;
         config.check_can_dial()?;
         // A member without peers is not repaired in any case, and reports its damage.
         if is_repair && !config.other_peer_urls().is_empty() {

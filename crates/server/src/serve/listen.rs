@@ -15,7 +15,7 @@ pub(crate) enum Begin {
     WhenServed,
 }
 
-/// Listens on all of `urls`, which are the value of `flag`. Two that differ only in their scheme share a listener.
+/// Listens on all of `urls`, which are the value of `flag`. Two that have the same address share a listener.
 /// Also returns `urls`, with the ports that the system has chosen.
 ///
 /// # Errors
@@ -29,16 +29,14 @@ pub(crate) fn listen(
     let mut bound = Vec::new();
     for url in urls {
         let accepts = if url.is_secure { Accepts::Tls } else { Accepts::PlainText };
-        let shared = ports
-            .iter_mut()
-            .find(|(known, port)| **known == url.address && port.accepts != accepts);
-        if let Some((_, port)) = shared {
-            port.accepts = Accepts::Either;
+        if let Some((_, port)) = ports.iter_mut().find(|(known, _)| **known == url.address) {
+            if port.accepts != accepts {
+                port.accepts = Accepts::Either;
+            }
             bound.push(bound_url(flag, url, &port.listener)?);
             continue;
         }
 
-        // If the URL is listed twice, listening fails.
         let listener = open_url(url, urls).map_err(|cause| failure(flag, url, cause))?;
         if begin == Begin::Now {
             listener.listen().map_err(|error| failure(flag, url, (error, None)))?;
@@ -76,8 +74,7 @@ fn failure(flag: &str, url: &ListenUrl, (error, holder): BindError) -> Failure {
              from being given out (net.ipv4.ip_local_reserved_ports), or give another one with {flag}"
         )),
         (io::ErrorKind::AddrInUse, _) => failure(Kind::InUse).help(format!(
-            "another process listens there, or this one does for another of its URLs: stop the other, or give another \
-             address with {flag}"
+            "another process listens there: stop it, or give another address with {flag}"
         )),
         _ if url.tcp().is_none() => failure(Kind::Usage).help(format!(
             "a socket needs a path of at most 107 bytes, in a directory that this user may write to: change {flag}"

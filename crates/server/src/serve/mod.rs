@@ -136,9 +136,9 @@ fn run_once<O: Owner>(owner: &mut O, run: &mut Run) -> Result<(), Failure> {
         }
     };
 
-    let Some(node) = node else { return Ok(()) };
+    let Some((node, config)) = node else { return Ok(()) };
     let handle = node.handle.clone();
-    let result = runtime.block_on(serve(owner, config, node, users.clone(), client_ports, stop));
+    let result = runtime.block_on(serve(owner, &config, node, users.clone(), client_ports, stop));
     handle.shutdown(); // for early returns; a second call has no effect
     runtime.shutdown_timeout(SHUTDOWN);
     result
@@ -153,6 +153,7 @@ pub(crate) fn check(config: &Config) -> Result<(), Failure> {
 
 /// The checks with which both a start and `check-config` begin. Also loads the keys for tokens.
 fn check_settings(config: &Config) -> Result<UsersConfig, Failure> {
+    config.log_derived_urls();
     for warning in config.warnings().iter() {
         log::warn!("{warning}");
     }
@@ -196,6 +197,7 @@ async fn serve<O: Owner>(
             () = &mut ready, if !is_ready => {
                 is_ready = true;
                 warn_if_alone(config, &handle);
+                warn_of_localhost(config, &handle);
                 log::info!("ready to serve client requests"); // etcd's words, for which scripts wait
                 owner.ready(config);
                 if let Err(error) = repair::end(config) {
@@ -263,6 +265,14 @@ fn warn_if_alone(config: &Config, node: &NodeHandle<CommandResult>) {
              member that has data. To keep this data, add the others to this cluster (etcdctl member add). To \
              bootstrap a new cluster with them, stop all, and move their data directories aside"
         );
+    }
+}
+
+/// Warns a member that cannot grow as it is recorded. Call it once the log is applied, with any update of its URLs.
+fn warn_of_localhost(config: &Config, node: &NodeHandle<CommandResult>) {
+    let cluster = node.cluster();
+    if let Some(warning) = cluster.member(node.id()).and_then(|own| config.localhost_warning(own)) {
+        log::warn!("{warning}");
     }
 }
 

@@ -7,7 +7,7 @@ use oarlock_admission::tcp::{TcpNetwork, block_on};
 use oarlock_etcd_api::{
     CommandResult, KvMachine, Metrics, NodeParts, TokenKind, Tokens, changes_users, is_compaction,
 };
-use oarlock_etcd_config::Config;
+use oarlock_etcd_config::{Config, respell};
 use oarlock_membership::Levels;
 use oarlock_raftnode::{LogStore, NodeBuilder, NodeHandle, WalStore, bootstrap::Recovered};
 use oarlock_transport::{Identity, TcpOptions, TcpTransport};
@@ -23,19 +23,20 @@ use crate::{
 /// How long the start of a sole member waits for its log to be applied.
 const SHORT_REPLAY: Duration = Duration::from_millis(50);
 
-/// Starts the node for `config`: founds or joins a cluster, imports what etcd's restore has written, continues with
+/// Starts the node for the `flags`: founds or joins a cluster, imports what etcd's restore has written, continues with
 /// existing data, or makes a rescue. `None` if only the plan of a rescue was requested. With the `damage` that has
-/// ended the last run, it repairs the member first.
+/// ended the last run, it repairs the member first. Also returns the configuration with the peer URLs in force.
 ///
 /// # Errors
 /// What prevents the start. No log is created before the flags are checked and the peers have answered.
 pub(crate) fn start(
-    config: &Config,
+    flags: &Config,
     tokens: TokenKind,
     peer_listeners: PeerPorts,
     metrics: Metrics,
     damage: Option<Failure>,
-) -> Result<Option<NodeParts>, Failure> {
+) -> Result<Option<(NodeParts, Config)>, Failure> {
+    let config = &flags.for_start();
     let mut program = ServerProgram::new(config, metrics.clone())?;
     let options = peers::options(config)?;
     if let Some(order) = config.force_new.filter(|order| order.dry_run) {
@@ -52,7 +53,8 @@ pub(crate) fn start(
     let started = {
         let network = TcpNetwork::new(options.clone());
         let port = peers::port(config, &options, &peer_listeners);
-        let mut start = Start::new(intent.clone(), &mut program, &network, &port);
+        let mut start =
+            Start::new(intent.clone(), &mut program, &network, &port).respelling(respell);
         if let Some(mut failure) = damage
             && let Some(fault) = failure.fault.take()
         {
@@ -63,6 +65,7 @@ pub(crate) fn start(
     };
     program.check_locked()?;
 
+    let members = started.latest_members();
     let Started { log: store, recovered, is_replacement, .. } = started;
     if is_replacement {
         log::warn!(target: "oarlock_server::start", "the member is repaired, and joins with the id {:x}", recovered.id);
@@ -71,13 +74,18 @@ pub(crate) fn start(
 
     let machine = KvMachine::with_preload(program.preload.filter(|_| recovered.snapshot.is_some()));
     let machine = machine.with_tokens(Tokens::new(tokens, recovered.last_index));
-    let rules = repair::rules(config, machine.published());
+    let rules = repair::rules(config, &members, machine.published());
     let joins = JoinHandler::new(rules, &intent, &recovered, store.reader());
-    run(config, machine, recovered, store, (peer_listeners, options, joins), metrics).map(Some)
+
+    let config = config.with_recorded_urls(flags, recovered.id, &members);
+    let peers = (peer_listeners, options, joins);
+    let node = run(&config, flags, machine, recovered, store, peers, metrics)?;
+    Ok(Some((node, config)))
 }
 
 fn run(
     config: &Config,
+    flags: &Config,
     machine: KvMachine,
     recovered: Recovered,
     store: WalStore,
@@ -111,17 +119,18 @@ fn run(
     let request_timeout = node_config.effective_request_timeout();
     let commit = recovered.hard_state.commit;
     let is_unexpectedly_alone = recovered.is_sole_founder() && !config.other_peer_urls().is_empty();
+    let advice = moved_members::Advice { is_unexpectedly_alone, given: flags.claimed_peer.clone() };
     let builder = NodeBuilder::new(node_config, recovered, Box::new(store), snapshots);
 
     // The node bounds the questions that wait for an answer.
     let (asked, questions) = unbounded_channel();
     let moved = config.moved_members.clone();
     let started = builder
-        .publish(&config.name, config.advertise_client.clone())
+        .publish(&config.name, config.published_client_urls())
         .data_dir(config.member_dir())
         .peer_urls(&config.claimed_peer)
         .moved_members(move |member| moved_members::new_urls(&moved, member))
-        .observer(Arc::new(moved_members::Advice { is_unexpectedly_alone }))
+        .observer(Arc::new(advice))
         .answer_questions(move |question| drop(asked.send(question)))
         .apply_thread(Box::new(|apply| apply_thread.run(apply)))
         .start_admitting(joins, TcpNetwork::new(network), machine, |handler| {

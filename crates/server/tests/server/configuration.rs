@@ -85,6 +85,7 @@ fn check_config_refuses_what_a_start_would() {
             dir.join("a.yml"),
             "client-transport-security:\n  cert-file: server.pem\n  key-file: peer.key",
         )?;
+        fs::create_dir_all(dir.join("default.oarlock/member"))?; // a mount point is no data
         for (line, expected) in [
             ("--config-file a.yml", "key-file is in a.yml, line 3"),
             ("--config-file b.yml", "cannot read the configuration file b.yml"),
@@ -96,6 +97,8 @@ fn check_config_refuses_what_a_start_would() {
             ("--initial-cluster default=http://localhost:2380,b=http://localhost:2380", "twice"),
             ("--initial-cluster-state existing", "lists no other member"),
             ("--force-new-cluster", "there is no data"),
+            ("--force-new-cluster --discovery-srv example.test", "there is no data"),
+            ("--listen-metrics-urls http://127.0.0.1:2379", "only one of them"),
             ("wal verify", "takes flags"),
         ] {
             let (code, out, log) = run(&mut oarlock(dir, &format!("check-config {line}")))?;

@@ -29,6 +29,7 @@ mod terminal;
 mod tls;
 #[cfg(target_os = "linux")]
 mod unit_file;
+mod urls;
 mod users;
 mod wal_dir;
 mod wal_repair;

@@ -121,9 +121,7 @@ fn config(flags: &RestoreFlags) -> Result<Config, Failure> {
     serve.wal_dir.clone_from(&flags.wal_dir);
     serve.quota_backend_bytes = flags.quota_backend_bytes.unwrap_or_default();
 
-    let config = Config::new(&serve)?;
-    config.check_initial()?;
-    Ok(config)
+    Ok(Config::new(&serve)?.with_listed_urls()?)
 }
 
 /// Subcommands read no variables, like `etcdutl`. A server with the same environment would miss the restored data.
