@@ -192,7 +192,7 @@ impl Core {
 
         if let Err(refused) = self.validate_message(from, message) {
             if let Refused::LogLost { commit, last } = refused {
-                let evidence = self.evidence_of_history(from, has_same_history);
+                let evidence = self.evidence_of_heartbeat(from, has_same_history);
                 self.note_lost_entries(commit, last, evidence);
             }
             return Err(refused.into());

@@ -169,6 +169,9 @@ pub struct Core {
     births: BTreeMap<u64, u64>,
     /// The id of this member's data directory.
     birth: u64,
+    /// By peer, whether all its hellos have named `birth`. One is not enough, because a leader of an earlier bootstrap
+    /// may be connected under the same member id. It is not updated once the history id is settled.
+    knows_directory: BTreeMap<u64, bool>,
     /// The members whose removal was committed before this start. The replay may not have reached it.
     removed_at_start: Box<[u64]>,
     /// Whether this node is in raft's configuration.

@@ -60,31 +60,36 @@ impl Core {
         hello: &HelloExtension,
         summary: Option<LogSummary>,
     ) {
+        let knows_directory = hello.receiver_birth == self.birth;
+        if !self.history().is_settled {
+            *self.knows_directory.entry(peer).or_insert(true) &= knows_directory;
+        }
+
         self.note_summary(peer, term, hello, summary);
         if self.is_disputed(peer) && self.has_majority_without(peer) {
             return; // a leader of the other side has not stepped down yet
         }
 
+        let has_same_history = hello.is_settled && hello.history == self.ids.history();
         let remembered = Acknowledged { term, index: hello.acknowledged, commit: hello.commit };
-        self.check_acknowledged(remembered, self.evidence_in(peer, hello));
+        self.check_acknowledged(remembered, self.evidence(peer, has_same_history, knows_directory));
     }
 
-    fn evidence_in(&self, leader: u64, hello: &HelloExtension) -> Evidence {
+    /// The evidence for a heartbeat of `leader`, which may show a loss that its hello did not know of yet.
+    pub(super) fn evidence_of_heartbeat(&self, leader: u64, has_same_history: bool) -> Evidence {
+        let knows_directory = self.knows_directory.get(&leader) == Some(&true);
+        self.evidence(leader, has_same_history, knows_directory)
+    }
+
+    fn evidence(&self, leader: u64, has_same_history: bool, knows_directory: bool) -> Evidence {
         if self.history().is_settled {
-            let has_same_history = hello.is_settled && hello.history == self.ids.history();
-            return self.evidence_of_history(leader, has_same_history);
+            return if has_same_history { Evidence::History { leader } } else { Evidence::None };
         }
 
         // A leader that a reverted majority or a rescue has left behind knows this directory too.
         let is_left_behind =
             self.has_majority_without(leader) || self.removed_at_start.contains(&leader);
-        let knows_directory = hello.receiver_birth == self.birth;
         if knows_directory && !is_left_behind { Evidence::Directory } else { Evidence::None }
-    }
-
-    pub(super) fn evidence_of_history(&self, leader: u64, has_same_history: bool) -> Evidence {
-        let is_shared = has_same_history && self.history().is_settled;
-        if is_shared { Evidence::History { leader } } else { Evidence::None }
     }
 
     fn check_acknowledged(&mut self, remembered: Acknowledged, evidence: Evidence) {

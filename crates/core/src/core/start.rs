@@ -1,6 +1,6 @@
 //! Creates a core from the state that a boot has recovered.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use oarlock_membership::Configuration;
@@ -69,6 +69,7 @@ impl Core {
             configuration,
             births: recovered.births.clone(),
             birth: recovered.birth,
+            knows_directory: BTreeMap::new(),
             removed_at_start: recovered.committed_removals(),
             removed: false,
             rescue_epoch: recovered.rescue_epoch,

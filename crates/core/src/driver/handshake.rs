@@ -80,7 +80,7 @@ impl LocalNode<'_> {
         let term = self.vitals.term;
         let acknowledged = self.matched.get(&peer).filter(|_| self.matched_term == term);
         let acknowledged = acknowledged.copied().unwrap_or(0);
-        let receiver_birth = self.births.get(&peer).filter(|_| acknowledged > 0);
+        let receiver_birth = self.births.get(&peer);
         let max_learners = Some(self.cluster.max_learners());
         let extension = HelloExtension {
             start_nonce: self.start_nonce,

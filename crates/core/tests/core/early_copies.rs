@@ -1,10 +1,12 @@
 //! Older copies without a settled history id, which only the id of their directory identifies (M19, M22).
 
+use std::collections::BTreeMap;
+
 use oarlock_core::bootstrap::{Boot, Remedy, Standalone, Verdict, boot, inspect, stored_verdict};
 use oarlock_core::driver::handshake::LocalNode;
 use oarlock_logstore::{LogStore, MemSnapshots};
 use oarlock_membership::{Levels, UncommittedTail};
-use oarlock_sim::harness::{Loss, MemDisk, Member, Proposal};
+use oarlock_sim::harness::{Loss, MemDisk, Member, Packet, Proposal};
 use oarlock_wire::{AttributeUpdate, HelloExtension};
 
 use crate::support::sim::Sim;
@@ -65,6 +67,12 @@ fn start(sim: &mut Sim, id: u64, disk: MemDisk, how: &Boot) {
 
 /// The term and the hello that member 1 has for `peer`.
 fn hello_for(sim: &mut Sim, peer: u64) -> (u64, HelloExtension) {
+    let matched = sim.core(1).matched_peers();
+    hello_with(sim, peer, &matched)
+}
+
+/// The same, if the acknowledgements that its driver has published are `matched`.
+fn hello_with(sim: &mut Sim, peer: u64, matched: &BTreeMap<u64, u64>) -> (u64, HelloExtension) {
     let core = sim.core(1);
     let own = LocalNode {
         id: 1,
@@ -75,7 +83,7 @@ fn hello_for(sim: &mut Sim, peer: u64) -> (u64, HelloExtension) {
         summary: None,
         durable: core.durable_index(),
         cluster: core.cluster(),
-        matched: &core.matched_peers(),
+        matched,
         matched_term: core.vitals().term,
         births: &core.known_births(),
     };
@@ -86,7 +94,31 @@ fn hello_for(sim: &mut Sim, peer: u64) -> (u64, HelloExtension) {
 fn accuse(sim: &mut Sim, id: u64, (term, hello): (u64, HelloExtension)) -> Option<Verdict> {
     sim.core(id).handle_hello(1, term, &hello, None);
     sim.poll(id);
-    assert!(sim.node(id).is_in_quarantine(), "M1: member {id} goes on after {hello:?}");
+    verdict_in_quarantine(sim, id)
+}
+
+/// A hello of member 1 from before it has published any acknowledgement of `peer`, and its next heartbeat.
+fn early_hello_and_heartbeat(sim: &mut Sim, peer: u64) -> ((u64, HelloExtension), Packet) {
+    let hello = hello_with(sim, peer, &BTreeMap::new());
+    sim.tick(1);
+    let sent = std::mem::take(&mut sim.net).into_iter().find(|(_, to, _)| *to == peer);
+    (hello, sent.expect("a heartbeat").2)
+}
+
+/// Gives a member a hello of member 1 that shows no loss.
+fn greet(sim: &mut Sim, id: u64, (term, hello): (u64, HelloExtension)) {
+    sim.core(id).handle_hello(1, term, &hello, None);
+    assert_eq!(sim.core(id).status().quarantined, None, "after {hello:?}");
+}
+
+/// Like [`accuse`], with a heartbeat.
+fn accuse_by(sim: &mut Sim, id: u64, heartbeat: Packet) -> Option<Verdict> {
+    sim.receive(1, id, heartbeat);
+    verdict_in_quarantine(sim, id)
+}
+
+fn verdict_in_quarantine(sim: &mut Sim, id: u64) -> Option<Verdict> {
+    assert!(sim.node(id).is_in_quarantine(), "M1: member {id} goes on");
 
     sim.cluster.witness.take_violations(); // the witness knows only one line of history
     stored_verdict(&sim.member(id).host.store.state().expect("in memory"))
@@ -163,4 +195,58 @@ fn a_leader_that_a_rescue_has_removed_causes_no_verdict_during_the_replay() {
     let rescued = copy(&sim.member(3).host);
     start(&mut sim, 3, rescued, &Boot::Restart);
     assert_eq!(accuse(&mut sim, 3, hello), None, "M19: at a later start");
+}
+
+/// A driver publishes acknowledgements once per tick, so a hello may know less than the next heartbeat.
+#[test]
+fn a_copy_that_only_a_heartbeat_notices_stores_its_verdict() {
+    let Story { mut sim, unused, used } = Story::new();
+    let (hello, heartbeat) = early_hello_and_heartbeat(&mut sim, 3);
+
+    for (disks, remedy) in [(unused, Remedy::Replace), (used, Remedy::SaveAndReplace)] {
+        start(&mut sim, 3, copy(&disks[2]), &Boot::Restart);
+        greet(&mut sim, 3, hello);
+        let verdict = accuse_by(&mut sim, 3, heartbeat.clone());
+        assert_eq!(verdict.map(Verdict::remedy), Some(remedy), "M19: after a heartbeat");
+    }
+}
+
+/// The stray leader of an earlier bootstrap may be connected beside the member that has its id now.
+#[test]
+fn a_heartbeat_causes_no_verdict_unless_all_hellos_of_its_sender_name_the_directory() {
+    let Story { mut sim, used, .. } = Story::new();
+    let ((term, hello), heartbeat) = early_hello_and_heartbeat(&mut sim, 3);
+    let (own, other) = (hello.receiver_birth, !hello.receiver_birth);
+
+    for named in [&[][..], &[0], &[other], &[own, other], &[other, own]] {
+        start(&mut sim, 3, copy(&used[2]), &Boot::Restart);
+        for &receiver_birth in named {
+            greet(&mut sim, 3, (term, HelloExtension { receiver_birth, ..hello }));
+        }
+        let verdict = accuse_by(&mut sim, 3, heartbeat.clone());
+        assert_eq!(verdict, None, "M19: the hellos name {named:x?}");
+    }
+}
+
+#[test]
+fn the_heartbeat_of_a_leader_that_was_left_behind_causes_no_verdict() {
+    let Story { mut sim, used, .. } = Story::new();
+    for id in [2, 1, 2, 1] {
+        sim.elect(id); // only a heartbeat of a later term counts against another leader
+    }
+    let (hello, heartbeat) = early_hello_and_heartbeat(&mut sim, 3);
+    sim.member(1).crash(0);
+
+    let rescue = Standalone { keep_cluster_id: true, ..Standalone::new(UncommittedTail::Keep) };
+    start(&mut sim, 3, copy(&used[2]), &Boot::Standalone(rescue));
+    greet(&mut sim, 3, hello);
+    assert_eq!(accuse_by(&mut sim, 3, heartbeat.clone()), None, "M19: after a rescue");
+
+    // The majority forms only after the hello.
+    for id in [2, 3] {
+        start(&mut sim, id, copy(&used[id as usize - 1]), &Boot::Restart);
+    }
+    greet(&mut sim, 3, hello);
+    sim.elect(2);
+    assert_eq!(accuse_by(&mut sim, 3, heartbeat), None, "M19: it follows another leader");
 }

@@ -31,7 +31,7 @@ pub struct HelloExtension {
     /// Whether that id is final.
     #[prost(bool, tag = "22")]
     pub is_settled: bool,
-    /// With `acknowledged`: the id of the receiver's data directory in the sender's log; 0 if that has none.
+    /// The id of the receiver's data directory in the sender's log; 0 if that has none.
     #[prost(fixed64, tag = "24")]
     pub receiver_birth: u64,
 }

@@ -157,8 +157,12 @@ impl PeerHandler {
 
     /// Asks the node to compare the peer's log with its own, and to check that it still has every entry that it
     /// acknowledged to this peer. Only the node thread can tell, because the published values may be outdated.
+    /// Without a settled history id, it needs every hello, to know which peers know its directory (M19).
     fn compare_logs(&self, peer: &PeerInfo, term: u64, hello: HelloExtension) {
-        if self.shared.read(|own| own.summary.is_some() || hello.acknowledged > own.durable) {
+        let is_needed = |own: &Published| {
+            own.summary.is_some() || !own.history.is_settled || hello.acknowledged > own.durable
+        };
+        if self.shared.read(is_needed) {
             let hello = Box::new(hello);
             let summary = LogSummary::of(&peer.hello).map(Box::new);
             self.shared.inbox.control(Control::Hello { peer: peer.id, term, hello, summary });
@@ -594,6 +598,16 @@ mod tests {
         greet(b"\xa0\x01\x01").expect("the same limit");
         greet(b"").expect("an earlier release names none");
         assert_eq!(HelloExtension::of(handler.hello(peer)).expect("a hello").max_learners, Some(1));
+    }
+
+    #[test]
+    fn a_node_without_a_history_id_hears_of_a_hello_that_shows_no_loss() {
+        for is_settled in [false, true] {
+            let (handler, peer) = handler();
+            handler.shared.publish(|published| published.history.is_settled = is_settled);
+            handler.compare_logs(&PeerInfo::new(peer, 1), 2, HelloExtension::default());
+            assert_eq!(handler.shared.inbox.has_reports(), !is_settled, "M19");
+        }
     }
 
     /// Each of the peer's connections sends the end of its log at the time when it was dialled.

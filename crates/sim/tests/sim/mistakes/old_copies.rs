@@ -109,7 +109,7 @@ impl World {
         let own = volume.contents().expect("a copy holds a member").recovered;
         let remembers = |node: &Node| {
             node.leads()
-                && node.process.admission.remembered(&node.core, own.id) > own.last_index
+                && node.core.matched_peers().get(&own.id) > Some(&own.last_index)
                 && node.core.known_births().contains_key(&own.id)
         };
         self.machines[at].directory == Some(*directory)
