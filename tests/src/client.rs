@@ -490,6 +490,16 @@ impl Client {
         })
     }
 
+    /// The problems that this member lists in its status.
+    ///
+    /// # Errors
+    /// The server's error.
+    pub fn problems(&self) -> Result<Vec<String>, Status> {
+        let answer: pb::StatusResponse =
+            self.call("/etcdserverpb.Maintenance/Status", pb::StatusRequest {})?;
+        Ok(answer.errors)
+    }
+
     /// The members with the alarm `CORRUPT`.
     ///
     /// # Errors

@@ -167,6 +167,8 @@ pub(crate) struct StatusResponse {
     pub(crate) raft_term: u64,
     #[prost(uint64, tag = "7")]
     pub(crate) raft_applied_index: u64,
+    #[prost(string, repeated, tag = "8")]
+    pub(crate) errors: Vec<String>,
     #[prost(bool, tag = "10")]
     pub(crate) is_learner: bool,
 }

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use oarlock_raftnode::bootstrap::ask_members;
 use oarlock_tests::{Cluster, Member, Outcome, server_binary};
 
-use super::{CALL_TIMEOUT, Deployment, reports_all};
+use super::{BOUND, CALL_TIMEOUT, Deployment, reports_all};
+
+const IN_QUARANTINE: &str = "takes no part any more";
 
 pub(super) struct Servers(Vec<Member>);
 
@@ -46,6 +48,13 @@ impl Deployment for Servers {
     }
 
     fn stop(&mut self, site: usize) {
+        // A quarantine is logged before its verdict is durable. An orderly stop waits for that write (M19).
+        if let Ok(process) = self.0[site].process()
+            && process.ended().is_none()
+            && process.log_text().contains(IN_QUARANTINE)
+        {
+            process.terminate().and_then(|()| process.wait(BOUND)).expect("it stops");
+        }
         self.0[site].kill();
     }
 
@@ -66,7 +75,7 @@ impl Deployment for Servers {
         ended
             .inspect(|status| assert_eq!(status.code(), Some(crate::util::EX_CONFIG), "{log}"))
             .is_some()
-            || ["not replaced yet", "takes no part any more"].iter().any(|text| log.contains(text))
+            || ["not replaced yet", IN_QUARANTINE].iter().any(|text| log.contains(text))
     }
 
     fn runs(&self, site: usize) -> bool {
