@@ -16,6 +16,7 @@ use crate::{
         may_have_log, read_log, segments,
     },
     error::{ConfigError, invalid},
+    shell_word,
 };
 
 /// Refuses a start that would pass over data of etcd. If a member was founded beside such data, it only logs a warning.
@@ -112,7 +113,7 @@ fn found_near(config: &Config) -> Option<PathBuf> {
 /// The refusal of etcd's data, of which `found` is a file, with what the operator can do.
 pub fn not_served(found: &Path, reason: &str) -> ConfigError {
     let is_database = found.file_name().is_some_and(|name| name == "db");
-    let db = if is_database { found.display().to_string() } else { "member/snap/db".to_owned() };
+    let db = if is_database { shell_word(found.display()) } else { "member/snap/db".to_owned() };
     let error = format!(
         "{} is data of a real etcd, which oarlock does not serve: {reason}",
         found.display()

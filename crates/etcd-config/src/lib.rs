@@ -37,4 +37,7 @@ pub mod etcd_data;
 mod logs;
 pub use logs::Logger;
 
+mod shell;
+pub use shell::shell_word;
+
 pub mod wal_dir;

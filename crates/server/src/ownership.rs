@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use oarlock_etcd_config::Config;
+use oarlock_etcd_config::{Config, shell_word};
 use rustix::{
     fs::{Access, access},
     io::Errno,
@@ -43,7 +43,7 @@ pub(crate) fn explain(failure: Failure, config: &Config) -> Failure {
 
 fn with_foreign_data(failure: Failure, dir: &Path, file: &Path, owner: u32) -> Failure {
     let user = geteuid().as_raw();
-    let dir = dir.display();
+    let dir = shell_word(dir.display());
     with_owner(failure, file, owner).help(format!(
         "a restore or a copy must be made by the member's user: run `chown -R {user} {dir}` as root, or start the \
          member as user {owner}"

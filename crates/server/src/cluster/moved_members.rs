@@ -3,6 +3,7 @@
 use std::{thread, time::Duration};
 
 use oarlock_etcd_api::CommandResult;
+use oarlock_etcd_config::shell_word;
 use oarlock_membership::{Cluster, Member, same_urls};
 use oarlock_raftnode::{NodeHandle, Observer};
 
@@ -76,7 +77,7 @@ impl Observer for Advice {
 
         let id = listed.id;
         let old = listed.peer_urls.join(",");
-        let new = self.given.join(",");
+        let new = shell_word(self.given.join(","));
         log::warn!(
             target: "oarlock_server::moves",
             "--initial-advertise-peer-urls is {new}, but the peer URL in force for this member is {old}. To change \

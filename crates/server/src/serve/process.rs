@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use oarlock_etcd_config::{Config, InitialState};
+use oarlock_etcd_config::{Config, InitialState, shell_word};
 use oarlock_grpc::ConnectionSlots;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -64,7 +64,7 @@ impl Owner for Process {
         let endpoints = if config.has_default_client_url() {
             String::new()
         } else {
-            format!("--endpoints={urls} ")
+            format!("--endpoints={} ", shell_word(urls))
         };
         let words = ["put greeting hello", "get greeting", "endpoint status -w table"];
         let lines = words.map(|words| format!("  etcdctl {endpoints}{words}\n")).concat();

@@ -9,7 +9,7 @@ use std::{
 
 use indicatif::ProgressBar;
 use oarlock_etcd_api::{snapshot_content, used_bytes};
-use oarlock_etcd_config::{Config, RestoreFlags, wal_dir};
+use oarlock_etcd_config::{Config, RestoreFlags, shell_word, wal_dir};
 use oarlock_kv::{
     Level,
     backup::{self, Checksum, Restored, UsersPolicy},
@@ -170,7 +170,7 @@ fn warn_of_owner(data_dir: &Path) {
     let owner = place.uid();
     let user = rustix::process::geteuid().as_raw();
     if owner != user && owner != 0 {
-        let dir = dir.display();
+        let dir = shell_word(dir.display());
         log::warn!(
             "user {user} restores into a directory of user {owner}: if the member runs as user {owner}, restore as \
              that user, or run `chown -R {owner} {dir}` afterwards"
