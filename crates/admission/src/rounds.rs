@@ -56,6 +56,7 @@ pub(crate) struct Evidence {
     /// The last answers of the peers that have fallen silent since. Their data is still there.
     pub(crate) departed: Vec<Peer>,
     /// The URLs of other members at which a joiner has reached itself, as at `localhost`.
+    #[cfg_attr(not(feature = "wal"), expect(dead_code, reason = "only `setup` joins"))]
     pub(crate) leading_here: Vec<String>,
     /// The members that dialled before the questions, so that their answers are newer than their dials.
     pub(crate) diallers: Diallers,

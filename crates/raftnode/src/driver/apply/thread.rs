@@ -129,7 +129,7 @@ fn apply_steps<S: StateMachine>(
             match (machine.state.fingerprint(), asked.before_start) {
                 (Some(own), None) => fingerprint::answer(apply.shared(), asked.index, own),
                 (Some(own), Some(before)) => {
-                    replay::check(apply.shared(), asked.index, own, before)
+                    replay::check(apply.shared(), asked.index, own, before);
                 }
                 (None, _) => apply.warn_of_no_fingerprint(),
             }
