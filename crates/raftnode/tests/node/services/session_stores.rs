@@ -70,7 +70,8 @@ impl StateMachine for Store {
     }
 
     fn restore(&mut self, at: SnapshotId, content: &mut dyn Read) -> Result<(), RestoreError> {
-        let (count, sessions): (u64, Vec<([u8; 16], Vec<u8>)>) = serde_json::from_reader(content)?;
+        type Session = ([u8; 16], Vec<u8>);
+        let (count, sessions): (u64, Vec<Session>) = serde_json::from_reader(content)?;
         if self.bug != Some(Bug::RestoreKeepsOldRecords) {
             self.open.sessions.clear();
         }
