@@ -132,6 +132,11 @@ impl Config {
             return Self { advertise_peer: recorded.clone(), ..self.clone() };
         }
 
+        // The list's spelling must not hide that the flag has the URL of another member (M8).
+        if members.iter().any(|member| same_urls(&member.peer_urls, given)) {
+            return self.spelled_as(given);
+        }
+
         let entry = [(self.name.clone(), given.to_vec())];
         let is_recorded =
             respell_by(lookup, &entry, members).iter().any(|(_, urls)| same_urls(urls, recorded));
@@ -267,6 +272,16 @@ mod tests {
         let running = config.with_recorded_urls_by(lookup, &config.advertise_peer, 1, &recorded);
         assert_eq!(running.advertise_peer, ["http://a:7"]);
         assert!(!IS_ASKED.load(Ordering::Relaxed), "a name was looked up");
+    }
+
+    #[test]
+    fn the_listed_spelling_does_not_hide_that_a_member_advertises_the_url_of_another() {
+        let flags = config("http://10.0.0.1:7", "a=http://a:7");
+        let listed = flags.with_listed_urls_by(ZONE).expect("listed");
+
+        let recorded = members("http://10.0.0.1:7,http://10.0.0.2:7");
+        let running = listed.with_recorded_urls_by(ZONE, &flags.advertise_peer, 2, &recorded);
+        assert_eq!(running.claimed_peer, ["http://10.0.0.1:7"], "M8");
     }
 
     #[test]
