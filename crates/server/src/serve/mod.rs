@@ -148,7 +148,20 @@ fn run_once<O: Owner>(owner: &mut O, run: &mut Run) -> Result<(), Failure> {
 pub(crate) fn check(config: &Config) -> Result<(), Failure> {
     check_settings(config)?;
     data_dir::check_layout(config)?;
-    intent::check_without_data(config)
+    intent::check_without_data(&with_some_ports(config)?)
+}
+
+/// `config` with a stand-in for each port that the system would choose. An advertised port 0 needs such a listener.
+fn with_some_ports(config: &Config) -> Result<Config, Failure> {
+    let bind = |(port, url): (u16, &ListenUrl)| match url.tcp() {
+        Some(address) if address.port() == 0 => url.bound_to(port),
+        _ => url.clone(),
+    };
+    let bound = |urls: &[ListenUrl]| (1..=u16::MAX).zip(urls).map(bind).collect();
+
+    let mut config = config.clone();
+    config.set_bound_ports(bound(&config.listen_peer), bound(&config.listen_client))?;
+    Ok(config)
 }
 
 /// The checks with which both a start and `check-config` begin. Also loads the keys for tokens.
@@ -157,8 +170,7 @@ fn check_settings(config: &Config) -> Result<UsersConfig, Failure> {
     for warning in config.warnings().iter() {
         log::warn!("{warning}");
     }
-    // An advertised port 0 needs a listener that gets a port.
-    config.clone().set_bound_ports(config.listen_peer.clone(), config.listen_client.clone())?;
+    with_some_ports(config)?;
     data_dir::check_places(config)?;
     api_config::users(&config.users)
 }

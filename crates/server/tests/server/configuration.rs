@@ -113,6 +113,17 @@ fn check_config_refuses_what_a_start_would() {
 }
 
 #[test]
+fn check_config_accepts_a_founder_on_port_0() {
+    scenario("check-config with port 0", |scratch| {
+        let line = "check-config --listen-peer-urls http://127.0.0.1:0 \
+                    --initial-advertise-peer-urls http://127.0.0.1:0";
+        let (code, _, log) = run(&mut oarlock(scratch.path(), line))?;
+        assert_eq!(code, Some(0), "{log}");
+        Ok(())
+    });
+}
+
+#[test]
 fn an_error_names_the_variable_that_a_value_came_from() {
     scenario("wrong variables", |scratch| {
         fs::write(scratch.path().join("file"), "")?;
