@@ -156,6 +156,10 @@ impl Survivor {
         urls.into_iter().cloned().collect()
     }
 
+    pub(super) fn is_recorded_at(&self, url: &str) -> bool {
+        self.recorded_urls().iter().any(|recorded| same_url(recorded, url))
+    }
+
     /// Whether the member runs at none of the URLs that its log records for it, as a copy does.
     pub(super) fn is_elsewhere(&self, intent: &Intent) -> bool {
         let recorded = self.recorded_urls();

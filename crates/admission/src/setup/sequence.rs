@@ -45,6 +45,7 @@ pub struct Start<'a, P: Program> {
     damage: Option<Damage<P::Error>>,
     may_be_misplaced: bool,
     respellings: usize,
+    given_urls: Vec<String>,
 }
 
 impl<P: Program> fmt::Debug for Start<'_, P> {
@@ -83,6 +84,7 @@ impl<'a, P: Program> Start<'a, P> {
             damage: None,
             may_be_misplaced: false,
             respellings: 0,
+            given_urls: Vec::new(),
         }
     }
 
@@ -91,6 +93,14 @@ impl<'a, P: Program> Start<'a, P> {
     #[must_use]
     pub fn respelling(mut self, respell: Respell) -> Self {
         self.member.respell = Some(respell);
+        self
+    }
+
+    /// Names the member's URLs as the operator has given them, if the program has replaced them in the intent.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn given_urls(mut self, urls: Vec<String>) -> Self {
+        self.given_urls = urls;
         self
     }
 
@@ -176,9 +186,25 @@ impl<'a, P: Program> Start<'a, P> {
         self.directory.has_import =
             self.program.find_import(holds_member).map_err(Cause::Program)?;
         if holds_member {
+            self.keep_given_urls();
             self.inspect_member()?;
         }
         Ok(())
+    }
+
+    /// A survivor runs at the given URLs that its log records for it. Any other may be that of a member whom the rescue
+    /// has to ask (M18).
+    fn keep_given_urls(&mut self) {
+        let intent = &mut self.member.intent;
+        if !intent.goal.is_rescue() || self.given_urls.iter().all(|url| intent.is_own(url)) {
+            return;
+        }
+
+        // A later step reports a log that cannot be read.
+        if let Ok(survivor) = Survivor::read(self.log.as_ref().expect(IN_ORDER), &self.disk) {
+            let given = self.given_urls.iter();
+            intent.urls.extend(given.filter(|url| survivor.is_recorded_at(url)).cloned());
+        }
     }
 
     /// Finds out what has happened to the member before this start.

@@ -76,6 +76,14 @@ fn source_towards(destination: [u8; 4]) -> Option<Ipv4Addr> {
 }
 
 impl Config {
+    /// The peer URLs of the flag, also if a derived one has replaced them.
+    pub fn given_peer_urls(&self) -> Vec<String> {
+        match self.peer_origin {
+            Origin::Flag => self.advertise_peer.clone(),
+            Origin::Wildcard(_) => vec![DEFAULT_PEER_URL.to_owned()],
+        }
+    }
+
     /// Logs what has become of the default advertised URLs.
     pub fn log_derived_urls(&self) {
         for (flag, origin, listen, advertised) in [

@@ -53,8 +53,9 @@ pub(crate) fn start(
     let started = {
         let network = TcpNetwork::new(options.clone());
         let port = peers::port(config, &options, &peer_listeners);
-        let mut start =
-            Start::new(intent.clone(), &mut program, &network, &port).respelling(respell);
+        let mut start = Start::new(intent.clone(), &mut program, &network, &port)
+            .respelling(respell)
+            .given_urls(flags.given_peer_urls());
         if let Some(mut failure) = damage
             && let Some(fault) = failure.fault.take()
         {

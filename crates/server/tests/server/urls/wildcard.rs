@@ -169,3 +169,50 @@ fn a_wiped_founder_with_a_derived_url_does_not_found_beside_its_cluster() {
         Ok(())
     });
 }
+
+/// Starts `one` at the default URL, and adds `two`, which derives its URL. Returns them, and the flags of `two`.
+fn pair(scratch: &Scratch, more: &str) -> Outcome<(Process, Process, String)> {
+    let one = start(scratch, "one", more)?;
+    client()?.member_add("http://10.77.0.1:2382", false)?;
+
+    let flags = "--listen-peer-urls http://0.0.0.0:2382 --initial-cluster-state existing \
+        --initial-cluster one=http://localhost:2380,two=http://10.77.0.1:2382 \
+        --listen-client-urls http://127.0.0.1:2381 --advertise-client-urls http://127.0.0.1:2381";
+    let two = start(scratch, "two", flags)?;
+    client()?.put("key", "value")?;
+    Ok((one, two, flags.to_owned()))
+}
+
+#[test]
+fn a_survivor_that_is_recorded_at_the_default_url_restarts_on_another_port() {
+    in_namespace(|scratch| {
+        run(ROUTE);
+        stop(start(scratch, "one", "")?)?;
+        let (one, _two, _) = pair(scratch, "--force-new-cluster")?;
+        stop(one)?;
+
+        // Nothing leads from its recorded URL to this port.
+        let line = "--listen-peer-urls http://0.0.0.0:2390 --force-new-cluster";
+        let mut one = spawn(scratch, "one", line)?;
+        one.wait_for_log("--force-new-cluster is ignored", BOUND)?;
+        one.wait_for_log("advertised as http://localhost:2380", BOUND)?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_survivor_with_a_derived_url_asks_the_member_at_the_default_url() {
+    in_namespace(|scratch| {
+        run(ROUTE);
+        let (_one, two, flags) = pair(scratch, "")?;
+        stop(two)?;
+
+        let mut forced = spawn(scratch, "two", &format!("{flags} --force-new-cluster"))?;
+        let code = forced.wait(BOUND).ok().and_then(|status| status.code());
+        let log = forced.log_text();
+        assert!(code.is_some_and(|code| code != 0), "M18: it was rescued: {log}");
+        let refusal = log.lines().last().unwrap_or_default();
+        assert!(refusal.contains("majority") && refusal.contains("localhost:2380"), "M18: {log}");
+        Ok(())
+    });
+}
