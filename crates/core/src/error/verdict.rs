@@ -20,7 +20,7 @@ pub enum Verdict {
         /// The end of the log.
         last_index: u64,
         /// Whether the log may also hold acknowledged writes that the others lack. That cannot be ruled out if the
-        /// member has run with it, and it has no settled history id (M22).
+        /// member has run with it, and it has no settled history id.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         may_hold_only_copy: bool,
     },
