@@ -5,8 +5,9 @@
 #![expect(clippy::print_stdout, reason = "an example prints its result")]
 
 use std::error::Error;
+use std::net::TcpListener;
 use std::path::Path;
-use std::{process, thread};
+use std::{io, process, thread};
 
 use oarlock_raftnode::transport::TcpOptions;
 use oarlock_raftnode::transport::tls::{Authority, Request, Tls, TlsOptions};
@@ -32,10 +33,17 @@ fn certificates(
     Ok(Tls::load(TlsOptions::new(cert, key).trusted_ca(ca))?)
 }
 
-/// On Linux each run has a loopback address of its own, so that several runs do not compete for the ports.
+/// On Linux each run has a loopback address of its own, so that no other takes its ports.
 fn host() -> String {
     let [_, b, c, d] = process::id().to_be_bytes();
     if cfg!(target_os = "linux") { format!("127.{}.{c}.{d}", b + 1) } else { "127.0.0.1".into() }
+}
+
+/// Three peer URLs with ports that are free on `host`.
+fn free_urls(host: &str) -> io::Result<Vec<String>> {
+    let any_port = || TcpListener::bind((host, 0));
+    let listeners = [any_port()?, any_port()?, any_port()?];
+    listeners.iter().map(|listener| Ok(format!("https://{}", listener.local_addr()?))).collect()
 }
 
 /// Adds `step` through this member, and returns the count.
@@ -47,7 +55,7 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
     let host = host();
     let authority = Authority::new("the counters' CA")?;
-    let peers = [7021, 7022, 7023].map(|port| format!("https://{host}:{port}"));
+    let peers = free_urls(&host)?;
 
     // The first start blocks until all members answer. So each gets a thread, in place of its own process.
     let mut starts = Vec::new();

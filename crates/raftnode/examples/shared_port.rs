@@ -87,18 +87,22 @@ fn on_thread<T: Send + 'static>(
     result
 }
 
-/// On Linux each run has a loopback address of its own, so that several runs do not compete for the ports.
-fn loopback(port: u16) -> SocketAddr {
+/// Two free addresses. On Linux each run has a loopback address of its own, so that no other takes their ports.
+async fn free_addresses() -> io::Result<[SocketAddr; 2]> {
     let [_, b, c, d] = process::id().to_be_bytes();
     let ip = if cfg!(target_os = "linux") { [127, b + 1, c, d] } else { [127, 0, 0, 1] };
-    (ip, port).into()
+    let any_port = SocketAddr::from((ip, 0));
+
+    let first = TcpListener::bind(any_port).await?;
+    let second = TcpListener::bind(any_port).await?;
+    Ok([first.local_addr()?, second.local_addr()?])
 }
 
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
     let patience = Duration::from_secs(30);
-    let inner = [7031, 7032].map(loopback);
+    let inner = free_addresses().await?;
     let public = [open_port(inner[0]).await?, open_port(inner[1]).await?];
     let urls = public.map(|address| format!("http://{address}"));
     // The peers dial the service's port, and the node listens on loopback.
