@@ -132,7 +132,10 @@ impl World {
         let reveals = |fellow| {
             self.dials(fellow, at) && (fellow == other || self.node(fellow).is_some_and(lists))
         };
-        own.known_births().keys().all(|id| self.homes[id] != other)
+
+        // The log keeps the directory id of a removed member, but not its URL.
+        let removed = volume.removed_members().unwrap_or_default();
+        own.known_births().keys().all(|id| removed.contains(id) || self.homes[id] != other)
             && !self.contacts(at).contains(&other)
             && !self.fellows(at).into_iter().any(reveals)
     }

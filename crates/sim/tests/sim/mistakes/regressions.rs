@@ -490,3 +490,9 @@ fn restored_members_that_wait_form_no_majority_with_a_survivor() {
         Tally::of(seed, &format!("OARLOCK_SEED={seed}"), World::run).conclude(&[]);
     }
 }
+
+/// The copy is from just after a rescue, so its log has removed the members whose machines have joined again since.
+#[test]
+fn the_drill_on_a_sole_voters_copy_knows_no_removed_member() {
+    Tally::of(1139, "OARLOCK_SEED=1139", World::play_with_any_copies).conclude(&[]);
+}

@@ -7,10 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use oarlock_admission::markers;
-use oarlock_admission::setup::{DataDir, Disk, SET_ASIDE};
+use oarlock_admission::setup::{DataDir, Disk, NoState, SET_ASIDE};
 use oarlock_core::bootstrap::{Recovered, Verdict, inspect, stored_verdict};
+use oarlock_core::driver::replay::replay;
 use oarlock_core::driver::snapshot::open_snapshot;
 use oarlock_logstore::LogStore;
+use oarlock_membership::UncommittedTail;
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::vfs::{Access, File, Lock, Vfs};
 use oarlock_wire::Payload;
@@ -112,6 +114,14 @@ impl Volume {
     pub(super) fn stored_voters(&self) -> Vec<u64> {
         let members = self.contents().map(|contents| contents.recovered.latest_members());
         members.iter().flatten().filter(|it| it.is_voter()).map(|it| it.id).collect()
+    }
+
+    /// The members whose removal the log has committed.
+    pub(super) fn removed_members(&self) -> Option<BTreeSet<u64>> {
+        let log = self.copy().disk().log.open_read_only().ok()?;
+        let replayed =
+            replay(&log, &*log.snapshots(), NoState::default(), UncommittedTail::Discard);
+        Some(replayed.ok()?.cluster.removed().iter().copied().collect())
     }
 
     /// The words on the volume. Those of a damaged log count, because most of them could be salvaged.
