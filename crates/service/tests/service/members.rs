@@ -200,12 +200,14 @@ fn a_removal_that_would_stop_the_cluster_is_refused() {
     let mut nodes = sites.found::<Tally>(3);
     let down = nodes.pop().expect("three");
     down.stop().wait().expect("it stops");
-    let is_up = |link: &_| {
-        matches!(link, oarlock_service::raftnode::LinkStatus { connected_ms: Some(_), .. })
-    };
+
+    // Counting the links would not do: the one to the stopped member can outlast the dial of the other.
     until("it is missed", || {
-        (nodes[0].handle().status().links.iter().filter(|it| is_up(it)).count() == 1).then_some(())
+        let links = nodes[0].handle().status().links;
+        let connected = links.iter().filter(|link| link.connected_ms.is_some());
+        connected.map(|link| link.id).eq([nodes[1].handle().id()]).then_some(())
     });
+
     let refused = nodes[0].remove(&sites.urls[1]).wait();
     assert!(matches!(refused, Err(Error::Majority(_))), "{refused:?}");
     nodes[0].remove(&sites.urls[2]).wait().expect("the member that is down");
