@@ -36,7 +36,9 @@ fn certificates(
 /// On Linux each run has a loopback address of its own, so that no other takes its ports.
 fn host() -> String {
     let [_, b, c, d] = process::id().to_be_bytes();
-    if cfg!(target_os = "linux") { format!("127.{}.{c}.{d}", b + 1) } else { "127.0.0.1".into() }
+    let own = format!("127.{}.{c}.{d}", b + 1);
+    let exists = TcpListener::bind((own.as_str(), 0)).is_ok();
+    if exists { own } else { "127.0.0.1".into() }
 }
 
 /// Three peer URLs with ports that are free on `host`.

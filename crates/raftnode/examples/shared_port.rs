@@ -90,11 +90,10 @@ fn on_thread<T: Send + 'static>(
 /// Two free addresses. On Linux each run has a loopback address of its own, so that no other takes their ports.
 async fn free_addresses() -> io::Result<[SocketAddr; 2]> {
     let [_, b, c, d] = process::id().to_be_bytes();
-    let ip = if cfg!(target_os = "linux") { [127, b + 1, c, d] } else { [127, 0, 0, 1] };
-    let any_port = SocketAddr::from((ip, 0));
+    let choices = [[127, b + 1, c, d], [127, 0, 0, 1]].map(|ip| SocketAddr::from((ip, 0)));
 
-    let first = TcpListener::bind(any_port).await?;
-    let second = TcpListener::bind(any_port).await?;
+    let first = TcpListener::bind(&choices[..]).await?;
+    let second = TcpListener::bind(&choices[..]).await?;
     Ok([first.local_addr()?, second.local_addr()?])
 }
 
