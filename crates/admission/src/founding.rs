@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use oarlock_core::bootstrap::{Admission, Answer, Decision, Unwelcome, has_run};
-use oarlock_membership::{Cluster, same_urls};
+use oarlock_membership::{Cluster, quorum, same_urls};
 
 use crate::rounds::{Evidence, Next};
 
@@ -36,7 +36,7 @@ pub(crate) fn decide<E>(
 
     // A late founder need not listen, because the cluster exists without it.
     let running = answers.iter().filter(|answer| matches!(answer, Answer::Member(_))).count();
-    let is_late = 2 * running > planned.members().len();
+    let is_late = quorum::is_majority(running, planned.members().len());
     if evidence.survivor_asked.is_some() && !is_late {
         return wait(Unwelcome::peer_has_data(None));
     }

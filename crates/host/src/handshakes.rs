@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use oarlock_raftnode::bootstrap::Answer;
+use oarlock_raftnode::membership::quorum;
 use oarlock_raftnode::transport::Refusal;
 
 use crate::Error;
@@ -170,7 +171,7 @@ impl Handshakes {
     /// Whether this host and the peers that have admitted it since its start are a majority of the listed hosts.
     fn has_majority(&self) -> bool {
         let admitted = self.peers.values().filter(|peer| peer.has_admitted).count();
-        2 * (admitted + 1) > self.peers.len() + 1
+        quorum::is_majority(admitted + 1, self.peers.len() + 1)
     }
 
     /// Whether this host must stop, now that the host `by` objects.
@@ -184,7 +185,7 @@ impl Handshakes {
             .peers
             .values()
             .filter(|peer| matches!(peer.outcome, Some(HandshakeOutcome::Objects(_))));
-        let is_outvoted = 2 * objectors.count() > self.peers.len();
+        let is_outvoted = quorum::is_majority(objectors.count(), self.peers.len());
 
         // One objection can suffice: a directory without members has nothing to lose, and a peer that reports a
         // rollback has met this very directory.

@@ -9,7 +9,7 @@ use oarlock_core::{
     ApplyError, Committed, NodeError, RestoreError, SnapshotView, StartError, StateMachine,
 };
 use oarlock_logstore::{LogStore, SnapshotId, WalStore, convert};
-use oarlock_membership::{ChangeRequest, Cluster, Configuration, Member, UncommittedTail};
+use oarlock_membership::{ChangeRequest, Cluster, Configuration, Member, UncommittedTail, quorum};
 use oarlock_wire::Payload;
 
 /// Bytes of the log that are read at a time.
@@ -41,20 +41,11 @@ impl Members {
     }
 
     /// Whether the voters that run are a majority, in both halves of a joint configuration.
-    pub(super) fn have_majority(&self, runs: impl Fn(&Member) -> bool) -> bool {
+    pub(super) fn have_joint_majority(&self, runs: impl Fn(&Member) -> bool) -> bool {
         let has_outgoing_majority =
-            self.outgoing.is_empty() || is_majority(self.outgoing.iter(), &runs);
-        is_majority(self.cluster.voters(), &runs) && has_outgoing_majority
+            self.outgoing.is_empty() || quorum::has_majority(&self.outgoing, &runs);
+        quorum::has_majority(self.cluster.voters(), &runs) && has_outgoing_majority
     }
-}
-
-/// Whether more than half of the `voters` run.
-pub(super) fn is_majority<'a>(
-    voters: impl Iterator<Item = &'a Member>,
-    runs: impl Fn(&Member) -> bool,
-) -> bool {
-    let (running, absent): (Vec<_>, Vec<_>) = voters.partition(|voter| runs(voter));
-    running.len() > absent.len()
 }
 
 /// A [`Cluster`] forgets a voter as soon as a joint change removes it, so this follows raft's configuration too.

@@ -17,13 +17,13 @@ use oarlock_core::bootstrap::{Answer, RunningMember, Unwelcome, Verdict, inspect
 use oarlock_core::driver::replay::ReplayError;
 use oarlock_core::util::ids::random_id;
 use oarlock_logstore::{LogReader, LogStore, WalStore};
-use oarlock_membership::{Cluster, Levels, Member, UncommittedTail, same_url};
+use oarlock_membership::{Cluster, Levels, Member, UncommittedTail, quorum, same_url};
 use oarlock_transport::{Identity, QueryError};
 use oarlock_wire::LogSummary;
 
 use super::log_end::{AskerLog, Exclusion, LogEnd};
 use super::peers::{LONG_TIMEOUT, StartingMember, json};
-use super::replay::{Members, is_majority};
+use super::replay::Members;
 use super::{Disk, Intent, LOG_TARGET, RescueGuard, SetupError};
 use crate::Fitness;
 use crate::rounds::{Evidence, Next, Peer};
@@ -410,18 +410,19 @@ impl Survivors {
     /// Whether an ordinary start of `own` would find a majority among the survivors.
     fn have_majority(&self, own: &Survivor) -> bool {
         let voter = if own.end.out.is_some() { 0 } else { own.end.member }; // no voter has id 0
-        self.are_majority(voter, [&own.committed, &own.last]) && !self.disprove_majority(voter, own)
+        self.can_go_on_with(voter, [&own.committed, &own.last])
+            && !self.disprove_majority(voter, own)
     }
 
     /// Whether the survivors can go on together with the member `own`, given the members at its commit index and at the
     /// end of its log. The members at the commit index count only if `own` is alone: another survivor may know that the
     /// whole log is committed.
-    fn are_majority(&self, own: u64, [committed, whole]: [&Members; 2]) -> bool {
+    fn can_go_on_with(&self, own: u64, [committed, whole]: [&Members; 2]) -> bool {
         let runs =
             |voter: &Member| voter.id == own || self.has_answered(voter.id, &voter.peer_urls);
         let is_alone = self.fellows.is_empty();
-        let is_stuck_alone = is_alone && !committed.have_majority(runs);
-        whole.have_majority(runs) && !is_stuck_alone
+        let is_stuck_alone = is_alone && !committed.have_joint_majority(runs);
+        whole.have_joint_majority(runs) && !is_stuck_alone
     }
 
     /// Whether the details of the answers show that an ordinary start would find no majority after all. The member
@@ -445,15 +446,15 @@ impl Survivors {
         let newest = self.newest_before(&own.end).filter(|url| self.fellows.contains_key(url));
         if let Some(newest) = newest {
             return match self.lists.get(&newest) {
-                Some(list) => !is_majority(list.voters(), runs),
-                None => !own.last.have_majority(runs),
+                Some(list) => !quorum::has_majority(list.voters(), runs),
+                None => !own.last.have_joint_majority(runs),
             };
         }
 
-        if !own.last.have_majority(runs) {
+        if !own.last.have_joint_majority(runs) {
             return true;
         }
-        if own.committed.have_majority(runs) {
+        if own.committed.have_joint_majority(runs) {
             return false;
         }
 
@@ -461,7 +462,7 @@ impl Survivors {
         self.fellows.iter().all(|(url, end)| {
             let applied = end.filter(|end| !end.replays).and_then(|end| end.committed);
             let lacks_majority =
-                self.lists.get(url).is_some_and(|list| !is_majority(list.voters(), runs));
+                self.lists.get(url).is_some_and(|list| !quorum::has_majority(list.voters(), runs));
             applied.is_some_and(|applied| applied.index <= own.commit || lacks_majority)
         })
     }
@@ -565,7 +566,7 @@ impl Survivors {
         disputed.retain(|one, _| ids.keys().any(|other| logs_conflict(summaries, *one, *other)));
 
         let has_majority_side = disputed.keys().any(|side| {
-            own.last.have_majority(|voter| {
+            own.last.have_joint_majority(|voter| {
                 let is_self = voter.id == own.end.member && own.end.out.is_none();
                 let agrees =
                     ids.contains_key(&voter.id) && !logs_conflict(summaries, *side, voter.id);
@@ -714,10 +715,10 @@ mod tests {
         let (alone, other, all) = (cluster(&[a]), cluster(&[c]), cluster(&[a, b, c]));
         let own = all.cluster.member_by_peer_url(a).expect("listed").id;
         let mut survivors = Survivors::default();
-        assert!(survivors.are_majority(own, [&alone, &alone]));
-        assert!(!survivors.are_majority(own, [&alone, &all]), "it would commit the additions");
-        assert!(!survivors.are_majority(own, [&all, &alone]), "it cannot commit the removals");
+        assert!(survivors.can_go_on_with(own, [&alone, &alone]));
+        assert!(!survivors.can_go_on_with(own, [&alone, &all]), "it would commit the additions");
+        assert!(!survivors.can_go_on_with(own, [&all, &alone]), "it cannot commit the removals");
         survivors.fellows.insert(b.into(), None);
-        assert!(survivors.are_majority(own, [&other, &all]));
+        assert!(survivors.can_go_on_with(own, [&other, &all]));
     }
 }

@@ -4,11 +4,10 @@ use bytes::Bytes;
 use oarlock_core::bootstrap::{Answer, Recovered};
 use oarlock_core::util::ids::random_id;
 use oarlock_logstore::{LogStore, WalStore};
-use oarlock_membership::{Cluster, Member};
+use oarlock_membership::{Cluster, Member, quorum};
 
 use super::log_end::LogEnd;
 use super::peers::{LONG_TIMEOUT, StartingMember};
-use super::replay::is_majority;
 use super::{SetupError, waits};
 use crate::rounds::{Evidence, Next, Peer};
 
@@ -48,7 +47,7 @@ impl StartingMember<'_> {
                 let is_self = LogEnd::told_by(peer).is_some_and(|end| end.nonce == nonce);
                 let is_listed = peer.is_at(&listed) && !is_self;
                 let dials_with_majority =
-                    peer.is_at(&diallers) && has_majority(peer, &evidence.peers);
+                    peer.is_at(&diallers) && has_running_majority(peer, &evidence.peers);
                 is_listed || dials_with_majority
             });
             let rivals = counted.filter(|peer| is_rival(peer, ours, is_rescue));
@@ -105,9 +104,11 @@ fn may_become_rival(end: &LogEnd, ours: &Cluster) -> bool {
 }
 
 /// Whether a majority of the voters of the dialler's cluster is among the `peers`, and runs that cluster.
-fn has_majority(dialler: &Peer, peers: &[Peer]) -> bool {
+fn has_running_majority(dialler: &Peer, peers: &[Peer]) -> bool {
     let Some(theirs) = dialler.cluster() else { return false };
-    is_majority(theirs.voters(), |voter| peers.iter().any(|peer| answers_as(peer, voter, theirs)))
+    quorum::has_majority(theirs.voters(), |voter| {
+        peers.iter().any(|peer| answers_as(peer, voter, theirs))
+    })
 }
 
 /// Whether the peer is this `voter` of `cluster`, and runs that cluster.
@@ -135,11 +136,8 @@ fn is_rival(peer: &Peer, ours: &Cluster, is_rescue: bool) -> bool {
 
     let is_ours = |url: &String| ours.member_by_peer_url(url).is_some();
     let elsewhere = theirs.voters().filter(|voter| !voter.peer_urls.iter().any(is_ours)).count();
-    let both_fit = quorum(ours) + quorum(theirs) <= ours.voters().count() + elsewhere;
+    let needed = quorum::size(ours.voters().count()) + quorum::size(theirs.voters().count());
+    let both_fit = needed <= ours.voters().count() + elsewhere;
     let is_apart = is_rescue || ours.members().len() == 1 || !is_ours(&peer.url);
     both_fit || is_apart
-}
-
-fn quorum(cluster: &Cluster) -> usize {
-    cluster.voters().count() / 2 + 1
 }

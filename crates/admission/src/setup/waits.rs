@@ -1,10 +1,9 @@
 //! Says why no member admits a joiner, and what would help (M21). All functions here are pure.
 
 use oarlock_core::bootstrap::Answer;
-use oarlock_membership::Cluster;
+use oarlock_membership::{Cluster, quorum};
 
 use super::log_end::LogEnd;
-use super::replay::is_majority;
 use super::{Intent, SetupError};
 use crate::rounds::{Evidence, Peer};
 
@@ -144,7 +143,7 @@ fn planned_id(peer: &Peer) -> Option<u64> {
 
 /// Whether the cluster has a majority without this member, and without the peers that run no cluster.
 fn may_have_majority(known: &Cluster, evidence: &Evidence, intent: &Intent) -> bool {
-    is_majority(known.voters(), |voter| {
+    quorum::has_majority(known.voters(), |voter| {
         let mut peers = evidence.peers.iter().filter(|peer| peer.is_at(&voter.peer_urls));
         !intent.is_at(voter) && peers.all(|peer| peer.cluster().is_some())
     })

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oarlock_membership::{Cluster, Levels, cluster_id};
+use oarlock_membership::{Cluster, Levels, cluster_id, quorum};
 use oarlock_wire::levels::LIBRARY;
 
 use super::{Recovered, has_listed};
@@ -189,7 +189,7 @@ impl RunningMember {
             .filter(|(peer, _)| self.voters.contains(peer) && self.must_heed(&answers[peer]))
             .map(|(_, reason)| reason)
             .collect();
-        let most_accept = self.is_majority(self.voters.len() - reasons.len());
+        let most_accept = quorum::is_majority(self.voters.len() - reasons.len(), self.voters.len());
         if let Some(&reason) = reasons.first()
             && !most_accept
             && !self.has_majority(answers, &objections)
@@ -239,15 +239,10 @@ impl RunningMember {
             return true;
         }
 
-        let agreeing = self.voters.iter().filter(|voter| {
+        quorum::has_majority(&self.voters, |voter| {
             let agrees = answers.contains_key(voter) && !objections.contains_key(voter);
-            **voter == self.id || agrees
-        });
-        self.is_majority(agreeing.count())
-    }
-
-    fn is_majority(&self, voters: usize) -> bool {
-        2 * voters > self.voters.len()
+            *voter == self.id || agrees
+        })
     }
 
     /// Checks the answers from the members of a cluster that has dialled this member.
@@ -275,7 +270,7 @@ impl RunningMember {
         let others = witnesses.filter(|member| member.id != self.id);
         let their_answers = others.clone().filter_map(|member| answers.get(&member.id));
         let agreeing = their_answers.filter(|answer| self.has_duplicate_in(answer));
-        2 * agreeing.count() > others.count()
+        quorum::is_majority(agreeing.count(), others.count())
     }
 
     /// Whether `known` is this member's cluster, and lists this member with another directory.

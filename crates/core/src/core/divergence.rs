@@ -250,7 +250,7 @@ impl Core {
             let followers = dispute.followers.iter().filter(|id| !disputes.contains_key(id));
             let has_majority = raft.state == StateRole::Leader
                 && dispute.led_term == Some(raft.term)
-                && raft.prs().has_quorum(&followers.copied().chain([raft.id]).collect());
+                && self.has_quorum_with(followers);
             if !has_majority {
                 continue;
             }

@@ -32,7 +32,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use oarlock_membership::Configuration;
+use oarlock_membership::{Configuration, quorum};
 use oarlock_wire::{self as wire, Refused};
 use raft::eraftpb::{Message, MessageType};
 use raft::{CAMPAIGN_TRANSFER, StateRole};
@@ -255,9 +255,12 @@ impl Core {
     /// promise that is at least as long as this leader requires.
     fn lease_answered(&mut self) {
         let Some(LeaseRound { conditions, answered, .. }) = &self.lease.asked else { return };
-        let voters = self.configuration.voters();
-        let agreeing = voters.iter().filter(|id| **id == self.lease.id || answered.contains(*id));
-        if agreeing.count() * 2 > voters.len() && self.conditions_hold(conditions) {
+
+        // One list of voters is enough, because the conditions exclude a joint configuration.
+        let agrees = |id: &u64| *id == self.lease.id || answered.contains(id);
+        if quorum::has_majority(self.configuration.voters(), agrees)
+            && self.conditions_hold(conditions)
+        {
             self.lease.held = Some(*conditions);
             self.lease.asked = None;
         }

@@ -240,6 +240,12 @@ impl Core {
         (raft.state == StateRole::Leader && self.is_driven()).then_some(raft.term)
     }
 
+    /// Whether this member and `peers` are a majority for raft-rs: of both halves, if its configuration is joint.
+    fn has_quorum_with<'a>(&self, peers: impl IntoIterator<Item = &'a u64>) -> bool {
+        let raft = &self.raw.raft;
+        raft.prs().has_quorum(&peers.into_iter().copied().chain([raft.id]).collect())
+    }
+
     /// As [`leads_in`](Self::leads_in), but only once an entry of that term is applied. The state then shows everything
     /// that earlier leaders have committed.
     #[must_use]

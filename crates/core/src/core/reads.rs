@@ -204,12 +204,11 @@ impl Core {
     /// drops it if it has reached a later term, as it would refuse a heartbeat. So an answer that it accepts shows that
     /// a majority was still in the leader's term after the reads had arrived.
     pub(super) fn step_read_request(&mut self, request: Message) -> raft::Result<()> {
-        let raft = &mut self.raw.raft;
-        let is_majority = raft.prs().has_quorum(&[raft.id, request.from].into_iter().collect());
-        if !is_majority {
+        if !self.has_quorum_with(&[request.from]) {
             return self.begin_remote_round(request);
         }
 
+        let raft = &mut self.raw.raft;
         // With this option raft-rs only skips the heartbeats. No lease or clock is involved.
         let usual = std::mem::replace(&mut raft.read_only.option, ReadOnlyOption::LeaseBased);
         let stepped = self.raw.step(request);

@@ -43,7 +43,7 @@ impl Core {
 
         let mut is_majority = false;
         if self.raw.raft.state == StateRole::Leader {
-            is_majority = has_quorum(&self.raw.raft, supporters);
+            is_majority = self.has_quorum_with(supporters);
             self.support_leader(supporters, silent, is_majority);
         } else {
             self.support_follower(supporters);
@@ -192,7 +192,7 @@ impl Core {
             && raft.pending_read_count() == 0
             && peers.all(|(id, progress)| supporters.contains(id) && has_all(progress, last, committed))
             && !self.stuck.has_any() // only a tick ends that report (H24)
-            && has_quorum(raft, supporters)
+            && self.has_quorum_with(supporters)
     }
 
     /// Whether nothing is under way on this node itself, whatever its role.
@@ -216,8 +216,4 @@ fn has_all(progress: &Progress, last: u64, committed: u64) -> bool {
     progress.matched == last
         && progress.committed_index >= committed
         && progress.state != ProgressState::Snapshot
-}
-
-fn has_quorum(raft: &raft::Raft<crate::LogView>, supporters: &[u64]) -> bool {
-    raft.prs().has_quorum(&supporters.iter().copied().chain([raft.id]).collect())
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oarlock_membership::{Cluster, Levels, Member};
+use oarlock_membership::{Cluster, Levels, Member, quorum};
 use oarlock_wire::levels::{Gate, HISTORY};
 
 use crate::{Config, Core};
@@ -60,7 +60,9 @@ pub fn absent_founders(
     let unpublished = voters.clone().filter(|voter| is_unpublished_founder(voter, births));
     let absent: BTreeSet<_> =
         unpublished.map(|voter| voter.id).filter(|id| !is_present(*id)).collect();
-    if 2 * absent.len() < voters.count() { absent } else { BTreeSet::new() }
+
+    let voters = voters.count();
+    if quorum::is_majority(voters - absent.len(), voters) { absent } else { BTreeSet::new() }
 }
 
 fn is_unpublished_founder(voter: &Member, births: &BTreeMap<u64, u64>) -> bool {

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oarlock_membership::Cluster;
+use oarlock_membership::{Cluster, quorum};
 use serde::Serialize;
 
 use crate::util::hex;
@@ -105,7 +105,7 @@ impl Fingerprints {
         for (_, fingerprint) in self.found.iter().filter(|(id, _)| self.voters.contains(id)) {
             *voters.entry(*fingerprint).or_default() += 1;
         }
-        let majority = self.voters.len() / 2 + 1;
+        let majority = quorum::size(self.voters.len());
         let right = voters.iter().find(|(_, count)| **count >= majority).map(|(right, _)| *right);
         let is_last = is_last || voters.values().sum::<usize>() == self.voters.len();
 

@@ -4,7 +4,7 @@ use std::{sync::Arc, thread, time::Duration};
 
 use bytes::Bytes;
 use oarlock_admission::Fitness;
-use oarlock_membership::{Cluster, Member};
+use oarlock_membership::{Cluster, Member, quorum};
 use oarlock_raftnode::NodeHandle;
 use oarlock_transport::Transport;
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
@@ -59,7 +59,7 @@ fn have_fit_majority(cluster: &Cluster, own: u64, transport: &dyn Transport) -> 
         }
         asked.into_iter().filter_map(|query| query.join().ok()).filter(|is_fit| *is_fit).count()
     });
-    fit > cluster.voters().count() / 2
+    quorum::is_majority(fit, cluster.voters().count())
 }
 
 fn is_fit(peer: &Member, transport: &dyn Transport) -> bool {

@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use oarlock_membership::quorum;
+
 use super::splits::Splits;
 use super::survey::{ReportsByGroup, best_of, obstacle};
 use crate::members::{FORK_INDEX, generation_of, member_id, renamed_id};
@@ -289,28 +291,21 @@ impl Judge {
         self.has_majority_with(of, reports, |_| true)
     }
 
-    /// Whether the surviving voters that satisfy the predicate are a majority. The predicate gets the voter's report,
-    /// if there is one.
+    /// Whether the surviving voters that satisfy the predicate are a majority of every list of voters in the report.
+    /// The predicate gets the voter's report, if there is one.
     fn has_majority_with(
         &self,
         of: &Report,
         reports: &[Report],
         counts: impl Fn(Option<&Report>) -> bool,
     ) -> bool {
-        for voters in &of.quorums {
-            let mut counted = 0;
-            for &id in &voters.ids {
-                let report = reports.iter().find(|report| report.member == id);
-                let is_available = report.is_some() || may_start(of, id);
-                if is_available && self.survives(of.group, id, reports) && counts(report) {
-                    counted += 1;
-                }
-            }
-            if 2 * counted <= voters.ids.len() {
-                return false;
-            }
-        }
+        let is_counted = |&id: &u64| {
+            let report = reports.iter().find(|report| report.member == id);
+            let is_available = report.is_some() || may_start(of, id);
+            is_available && self.survives(of.group, id, reports) && counts(report)
+        };
         !of.quorums.is_empty()
+            && of.quorums.iter().all(|voters| quorum::has_majority(&voters.ids, is_counted))
     }
 
     /// The failure of a voter that the majority needs (H17).

@@ -14,7 +14,7 @@ use oarlock_host_core::origin::Origin;
 use oarlock_raftnode::bootstrap::{
     Admission, Answer, Boot, BootError, Decision, Metadata, Recovered, boot, is_initialised,
 };
-use oarlock_raftnode::membership::{Cluster, History};
+use oarlock_raftnode::membership::{Cluster, History, quorum};
 use oarlock_raftnode::{
     LogBatch, LogError, LogReader, LogState, LogStore, NodeBuilder, NodeEnd, NodeHandle,
     SnapshotStore, StateMachine,
@@ -229,7 +229,7 @@ impl<M: Machines> Groups<M> {
     fn tombstones_prevent_majority(&self, group: u64, founders: &BTreeSet<u32>) -> bool {
         let mut former = self.engine.guard.record.journal().former_hosts(group);
         former.remove(&self.engine.guard.host);
-        2 * founders.difference(&former).count() <= founders.len()
+        !quorum::has_majority(founders, |host| !former.contains(host))
     }
 
     /// Whether one of the `hosts` says that it runs the group as this `cluster`.

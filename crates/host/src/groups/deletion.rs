@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use oarlock_host_core::members::host_of;
 use oarlock_raftnode::hosted::pending;
-use oarlock_raftnode::membership::{Cluster, History};
+use oarlock_raftnode::membership::{Cluster, History, quorum};
 use oarlock_raftnode::{NodeHandle, Pending};
 
 use super::table::Groups;
@@ -47,10 +47,11 @@ struct Order {
 impl Order {
     /// The hosts for which the caller waits.
     fn awaited(&self, members: &Cluster, own: u32, linked: &[u32]) -> Vec<u32> {
-        let confirming =
-            members.voters().filter(|voter| self.confirmed.contains(&host_of(voter.id)));
+        let is_confirmed = quorum::has_majority(members.voters(), |voter| {
+            self.confirmed.contains(&host_of(voter.id))
+        });
         // A member with a history id ignores a deletion without one. So a majority must confirm such a deletion.
-        let is_sure = self.history != 0 || 2 * confirming.count() > members.voters().count();
+        let is_sure = self.history != 0 || is_confirmed;
 
         let hosts = members.members().map(|member| host_of(member.id));
         let hosts: BTreeSet<_> =

@@ -15,6 +15,7 @@ use oarlock_host_core::members::host_of;
 use oarlock_host_core::origin::Origin;
 use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::bootstrap::BootError;
+use oarlock_raftnode::membership::quorum;
 use oarlock_raftnode::{NodeEnd, NodeHandle, Pending, ReadError};
 
 use super::table::{Claim, Entry, Groups, State};
@@ -235,10 +236,7 @@ impl<M: Machines> Groups<M> {
         let cluster = node.cluster();
         let others = voters.iter().copied().filter(|id| *id != node.id() && !is_gone(*id));
         let left = others.clone().count() + usize::from(voters.contains(&node.id()));
-        let may_have_majority = match cluster.voters().count() {
-            0 => left > 0,
-            count => 2 * left > count,
-        };
+        let may_have_majority = quorum::is_majority(left, cluster.voters().count());
 
         let is_released = leaver.knows_commits(&replica)
             || is_alone_and_done(&node, &replica)

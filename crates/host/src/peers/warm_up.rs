@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use oarlock_raftnode::hosted::Standing;
+use oarlock_raftnode::membership::quorum;
 
 use super::endpoint::Endpoint;
 use super::router::{MAX_VISITS, Router};
@@ -33,10 +34,10 @@ impl Wakefulness {
     pub(super) fn update(&self, standing: &Standing<'_>, silent: &[u64]) {
         let voters = standing.configuration.voters();
         let absent = silent.iter().filter(|id| voters.contains(id)).count();
+        let present = voters.len().saturating_sub(absent);
+        let lacks_majority = absent > 0 && !quorum::is_majority(present, voters.len());
         self.set(match standing.leader {
-            0 if absent > 0 && 2 * absent >= voters.len() && !standing.has_unapplied_change => {
-                Leadership::Dormant
-            }
+            0 if lacks_majority && !standing.has_unapplied_change => Leadership::Dormant,
             0 => Leadership::Electing,
             _ => Leadership::Led,
         });

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use oarlock_host_core::members::shuffled;
 use oarlock_raftnode::hosted::{Standing, Work};
+use oarlock_raftnode::membership::quorum;
 use parking_lot::Mutex;
 
 use super::replica::Replica;
@@ -138,9 +139,8 @@ impl Candidacy {
         let voters = standing.configuration.voters();
         let is_voter =
             voters.contains(&own) || standing.configuration.voters_outgoing().contains(&own);
-        let reached =
-            voters.iter().filter(|id| **id == own || replica.endpoint.reaches(**id)).count();
-        let prospect = if is_voter && 2 * reached > voters.len() {
+        let is_reached = |&id: &u64| id == own || replica.endpoint.reaches(id);
+        let prospect = if is_voter && quorum::has_majority(voters, is_reached) {
             Prospect::Campaign
         } else {
             Prospect::Query

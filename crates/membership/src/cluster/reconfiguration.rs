@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{Cluster, Member};
+use crate::{Cluster, Member, quorum};
 
 /// After the change, too few voters would be available for a majority.
 ///
@@ -21,7 +21,7 @@ impl NotReady {
     /// The error for a change that leaves `voters` voters, of which only `counting` are available.
     #[must_use]
     pub const fn new(voters: usize, counting: usize) -> Self {
-        Self { voters, counting, needed: voters / 2 + 1 }
+        Self { voters, counting, needed: quorum::size(voters) }
     }
 }
 
@@ -89,7 +89,7 @@ impl Cluster {
     pub fn ready_to_add_voter(&self, counts: impl Fn(&Member) -> bool) -> Result<(), NotReady> {
         let voters = self.voters().count();
         let counting = self.voters().filter(|voter| counts(voter)).count();
-        if voters == 1 && counting == 1 { Ok(()) } else { majority(voters + 1, counting) }
+        if voters == 1 && counting == 1 { Ok(()) } else { require_majority(voters + 1, counting) }
     }
 
     /// Checks whether a member may be removed: the available voters among the rest must make a majority of the rest.
@@ -109,7 +109,7 @@ impl Cluster {
         let remaining = self.voters().filter(|voter| voter.id != id);
         let voters = remaining.clone().count();
         let counting = remaining.filter(|voter| counts(voter)).count();
-        majority(voters, counting)
+        require_majority(voters, counting)
     }
 
     /// Checks whether a learner may become a voter: the available voters, including the learner if it is available,
@@ -127,13 +127,16 @@ impl Cluster {
         let others = self.voters().filter(|voter| voter.id != id);
         let voters = others.clone().count() + 1;
         let counting = others.chain(self.member(id)).filter(|member| counts(member)).count();
-        majority(voters, counting)
+        require_majority(voters, counting)
     }
 }
 
-fn majority(voters: usize, counting: usize) -> Result<(), NotReady> {
-    let needed = voters / 2 + 1;
-    if counting >= needed { Ok(()) } else { Err(NotReady { voters, needed, counting }) }
+fn require_majority(voters: usize, counting: usize) -> Result<(), NotReady> {
+    if quorum::is_majority(counting, voters) {
+        Ok(())
+    } else {
+        Err(NotReady::new(voters, counting))
+    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use oarlock_core::{NodeEnd, ProposeError, ReadError, Role, Unknown};
+use oarlock_membership::quorum;
 
 use super::Node;
 use crate::driver::state::questions::DEADLINE_GRAIN;
@@ -172,7 +173,7 @@ impl Node {
         let transport = self.out.transport();
         let connected =
             cluster.voters().filter(|voter| transport.active_since(voter.id).is_some()).count();
-        if voters > 1 && (connected + 1) * 2 > voters {
+        if voters > 1 && quorum::is_majority(connected + 1, voters) {
             self.early_election = None;
             self.core.advance_ticks(self.shared.config.election_ticks - 2);
         }
