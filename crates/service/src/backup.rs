@@ -115,7 +115,7 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
             error => failed(unreadable(dir, &error)),
         })?;
 
-    if cluster.member(id).is_none() && !cluster.is_removed(id) {
+    if !cluster.has_listed(id) {
         return Err(failed(no_data(dir))); // it was still joining
     }
 

@@ -85,7 +85,7 @@ impl Survivor {
             .map_err(|error| not_replayed(disk, error))?;
         let (last, whole) =
             Members::of(log, UncommittedTail::Keep).map_err(|error| not_replayed(disk, error))?;
-        if whole.cluster.member(whole.id).is_none() && !whole.cluster.is_removed(whole.id) {
+        if !whole.cluster.has_listed(whole.id) {
             return Err(SetupError::NothingToRescue { dir: disk.dir.clone() });
         }
 

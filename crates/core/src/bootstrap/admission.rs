@@ -7,7 +7,7 @@ use oarlock_membership::{Cluster, Member};
 
 use super::backup::cluster_of_backup;
 use super::objections::{RunningMember, has_run};
-use super::{BootError, Recovered, has_listed};
+use super::{BootError, Recovered};
 use crate::SnapshotView;
 use crate::error::Unwelcome;
 
@@ -286,7 +286,7 @@ impl Founder {
         self.can_wait
             && self.at_own_address(known).is_some_and(|old| has_run(known, old.id))
             && known.members().all(|old| self.has_address_of(old))
-            && !self.cluster.members().any(|new| has_listed(known, new.id))
+            && !self.cluster.members().any(|new| known.has_listed(new.id))
     }
 
     /// Whether a founder has one of the peer URLs of `old`.

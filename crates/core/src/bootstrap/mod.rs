@@ -223,10 +223,10 @@ impl Recovered {
     #[must_use]
     pub fn latest_members(&self) -> Vec<Member> {
         let log = &self.committed_cluster;
-        if !has_listed(log, self.id) {
+        if !log.has_listed(self.id) {
             return self.contacts.clone();
         }
-        let added_later = self.contacts.iter().filter(|contact| !has_listed(log, contact.id));
+        let added_later = self.contacts.iter().filter(|contact| !log.has_listed(contact.id));
         log.members().chain(added_later).cloned().collect()
     }
 
@@ -309,7 +309,7 @@ impl Recovered {
         let contacts = self
             .contacts
             .iter()
-            .filter(move |contact| !is_current || !has_listed(&self.cluster, contact.id));
+            .filter(move |contact| !is_current || !self.cluster.has_listed(contact.id));
         members.chain(contacts).filter(|member| member.id != self.id)
     }
 
@@ -397,11 +397,6 @@ impl Recovered {
         }
         Ok(view)
     }
-}
-
-/// Whether `id` is a member of `cluster`, or was one.
-fn has_listed(cluster: &Cluster, id: u64) -> bool {
-    cluster.member(id).is_some() || cluster.is_removed(id)
 }
 
 /// Records that no promise longer than `longest` is in force, so that later starts need not wait for one. Call it only

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use oarlock_membership::{Cluster, Levels, cluster_id, quorum};
 use oarlock_wire::levels::LIBRARY;
 
-use super::{Recovered, has_listed};
+use super::Recovered;
 use crate::Vitals;
 use crate::error::{Unwelcome, Verdict};
 use crate::log_view::HistoryState;
@@ -132,7 +132,7 @@ impl RunningMember {
     /// over outdated addresses. A cluster that ran at the member's address before may be about to be replaced.
     fn is_concerned_by(&self, known: &Cluster) -> bool {
         if known.id() == self.cluster.id() {
-            return has_listed(known, self.id);
+            return known.has_listed(self.id);
         }
         let mut listed = self.urls.iter().filter_map(|url| known.member_by_peer_url(url));
         listed.any(|listed| self.has_published() || !has_run(known, listed.id))

@@ -52,6 +52,12 @@ impl Cluster {
         self.removed.contains(&id)
     }
 
+    /// Whether this id is a member, or was one and is [removed](Self::is_removed).
+    #[must_use]
+    pub fn has_listed(&self, id: u64) -> bool {
+        self.member(id).is_some() || self.is_removed(id)
+    }
+
     /// The ids of members that were removed for good.
     #[must_use]
     pub fn removed(&self) -> &BTreeSet<u64> {

@@ -389,7 +389,7 @@ impl TransportPeers {
         vitals: &Vitals,
     ) {
         let Some(mut replay) = self.replay.take() else { return };
-        if cluster.member(own).is_some() || cluster.is_removed(own) {
+        if cluster.has_listed(own) {
             replay.end.get_or_insert(vitals.commit.max(replay.peers_commit.unwrap_or(0)));
         }
 

@@ -285,7 +285,7 @@ fn warn_of_objector(shared: &NodeState, peer: u64) {
 /// Whether an answer is final. A member that has just started and still applies its log knows only some members.
 fn is_whole(known: &Cluster, id: u64, others: &[Member]) -> bool {
     let mut ids = others.iter().map(|member| member.id).chain([id]);
-    ids.all(|id| known.member(id).is_some() || known.is_removed(id))
+    ids.all(|id| known.has_listed(id))
 }
 
 fn is_configured(shared: &NodeState, urls: &[String]) -> bool {
