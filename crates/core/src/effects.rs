@@ -16,7 +16,6 @@ use raft::eraftpb::{ConfState, Entry, HardState, Message};
 use crate::{ChangeMembersError, ProposeError, Quarantine, SnapshotWish, Vitals};
 
 mod held;
-pub(crate) use held::is_acknowledgement;
 pub use held::{Held, prune_messages};
 
 /// The work of one Ready. Start `now` first, then `persist`. The other two become due as documented there.

@@ -10,7 +10,7 @@ pub use peer::{
     encode_forward_reply, encode_question, encode_snapshot, promise, route, set_promise, validate,
 };
 #[doc(hidden)]
-pub use peer::{Framer, HelloExtension, into_envelope};
+pub use peer::{Framer, HelloExtension, into_envelope, is_acknowledgement};
 
 mod proposal;
 pub use proposal::{AttributeUpdate, ComparisonStep, Payload, Verdict, Window, WindowError};

@@ -20,11 +20,10 @@
 use std::collections::BTreeMap;
 
 use oarlock_membership::History;
-use oarlock_wire::{Refused, history};
+use oarlock_wire::{Refused, history, is_acknowledgement};
 use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
-use crate::effects::is_acknowledgement;
 use crate::log_view::HistoryState;
 
 impl Core {

@@ -6,8 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use oarlock_wire::is_acknowledgement;
 use raft::ProgressState;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::Message;
 
 use super::Core;
 use crate::{Config, SnapshotWish};
@@ -61,8 +62,7 @@ impl Core {
     /// that, or the acknowledgement before it, raft-rs would send a second snapshot.
     pub(super) fn end_snapshot_request(&mut self, answer: &Message) {
         if self.restoring.join_by_snapshot
-            && answer.get_msg_type() == MessageType::MsgAppendResponse
-            && !answer.reject
+            && is_acknowledgement(answer)
             && self.leads_in() == Some(answer.term)
             && let Some(progress) = self.raw.raft.mut_prs().get_mut(answer.from)
         {

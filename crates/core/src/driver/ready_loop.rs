@@ -10,10 +10,10 @@
 //! O16).
 
 use oarlock_logstore::LogError;
+use oarlock_wire::is_acknowledgement;
 use raft::eraftpb::{Entry, Message};
 
 use super::apply::MembersEntry;
-use crate::effects::is_acknowledgement;
 use crate::util::failpoint::fail_point;
 use crate::{
     AfterPersist, Core, Effects, Fetch, Held, MembersApplied, Persist, ReadsConfirmed, Restore,

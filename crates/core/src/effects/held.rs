@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use raft::eraftpb::{Message, MessageType};
+use oarlock_wire::is_acknowledgement;
+use raft::eraftpb::Message;
 
 use super::AfterPersist;
 
@@ -104,13 +105,10 @@ pub fn prune_messages(mut messages: Vec<Message>, gone: &BTreeSet<u64>) -> Vec<M
     messages
 }
 
-/// Whether a message accepts an append.
-pub(crate) fn is_acknowledgement(message: &Message) -> bool {
-    message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject
-}
-
 #[cfg(test)]
 mod tests {
+    use raft::eraftpb::MessageType;
+
     use super::*;
 
     fn message(kind: MessageType, to: u64, term: u64, index: u64, reject: bool) -> Message {

@@ -133,6 +133,13 @@ impl Route {
     }
 }
 
+/// Whether a message accepts an append, and so acknowledges the entries up to its `index`.
+#[inline]
+#[must_use]
+pub fn is_acknowledgement(message: &Message) -> bool {
+    message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject
+}
+
 /// How messages of this type are sent; `None` if they never are.
 ///
 /// Never sent are local messages, with which a peer could make this node tick, campaign or reset its progress;

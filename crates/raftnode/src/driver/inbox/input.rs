@@ -14,8 +14,10 @@ use oarlock_core::{
 use oarlock_logstore::{LogError, SnapshotMark};
 use oarlock_membership::Cluster;
 use oarlock_transport::Refusal;
-use oarlock_wire::{Forward, ForwardReply, HelloExtension, LogSummary, SnapshotHead};
-use raft::eraftpb::{Entry, Message, MessageType};
+use oarlock_wire::{
+    Forward, ForwardReply, HelloExtension, LogSummary, SnapshotHead, is_acknowledgement,
+};
+use raft::eraftpb::{Entry, Message};
 
 use crate::driver::requests::backup::BackupRequest;
 use crate::driver::requests::conditions::{Condition, ConditionWaiter};
@@ -146,8 +148,7 @@ impl Data {
     /// The acknowledged index, if this is a successful `MsgAppendResponse`.
     pub(crate) fn acknowledged(&self) -> Option<u64> {
         let Self::Message { message, .. } = self else { return None };
-        let is_response = message.get_msg_type() == MessageType::MsgAppendResponse;
-        (is_response && !message.reject).then_some(message.index)
+        is_acknowledgement(message).then_some(message.index)
     }
 
     /// Whether it is a request of a caller on this node, and not a message of a peer.

@@ -10,6 +10,7 @@
 
 use oarlock_core::driver::ready_loop::Driver;
 use oarlock_core::{Effects, Role};
+use oarlock_wire::is_acknowledgement;
 use raft::eraftpb::{EntryType, Message, MessageType};
 
 use super::Node;
@@ -97,7 +98,7 @@ impl DelayedAck {
     pub(super) fn withhold(&mut self, effects: &mut Effects) {
         let may_withhold = only_commits(effects);
         effects.after_persist.messages.retain(|message| {
-            if message.get_msg_type() != MessageType::MsgAppendResponse || message.reject {
+            if !is_acknowledgement(message) {
                 return true;
             }
 
