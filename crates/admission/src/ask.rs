@@ -7,6 +7,7 @@ use bytes::Bytes;
 use oarlock_membership::Cluster;
 use oarlock_transport::{QUERY_MEMBERS, QueryError, Refusal, TcpOptions, query_with};
 
+use crate::log;
 use crate::network::{Network, Query};
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::welcome";

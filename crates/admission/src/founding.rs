@@ -5,6 +5,7 @@ use std::time::Duration;
 use oarlock_core::bootstrap::{Admission, Answer, Decision, Unwelcome, has_run};
 use oarlock_membership::{Cluster, quorum, same_urls};
 
+use crate::log;
 use crate::rounds::{Evidence, Next};
 
 /// Lets `admission` judge the answers. A founder also needs a `delay` in which no member with data shows itself.

@@ -2,9 +2,8 @@
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 
-// So that each `log::warn!` of this crate has the scope of its thread, as those of the node have.
-extern crate self as log;
-use oarlock_logstore::log_scope::macros::*;
+// Modules log through `use crate::log;`, so that each line names the host and the group for which its thread works.
+use oarlock_logstore::log_scope::macros as log;
 
 mod ask;
 pub use ask::{ask_all, ask_members, ask_members_with};

@@ -15,6 +15,7 @@ use oarlock_membership::{Cluster, same_url};
 use oarlock_transport::{Identity, QUERY_MEMBERS, QueryError, TcpError};
 
 use crate::ask::{Asker, Reply, as_cluster};
+use crate::log;
 use crate::network::{Diallers, PeerPort, Responder};
 
 pub(crate) const LOG_TARGET: &str = "oarlock_raftnode::setup";

@@ -7,6 +7,7 @@ use oarlock_transport::{Identity, TcpError, TcpOptions, TcpTransport};
 
 use crate::ask::Asker;
 use crate::founding;
+use crate::log;
 use crate::network::answer_timeout;
 use crate::rounds::{LOG_TARGET, Rounds};
 use crate::tcp::{TcpNetwork, TcpPort, block_on};

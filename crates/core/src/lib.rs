@@ -2,9 +2,8 @@
 #![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 
-// So that each `log::warn!` of this crate names the host and the group for which its thread works.
-extern crate self as log;
-use oarlock_logstore::log_scope::macros::*;
+// Modules log through `use crate::log;`, so that each line names the host and the group for which its thread works.
+use oarlock_logstore::log_scope::macros as log;
 
 pub use oarlock_logstore::raft_logger;
 pub use {

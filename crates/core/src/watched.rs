@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use oarlock_logstore::{SnapshotId, SnapshotSource};
 
 use crate::util::chain::Chain;
-use crate::{RestoreError, SnapshotView, StateMachine};
+use crate::{RestoreError, SnapshotView, StateMachine, log};
 
 const LOG_TARGET: &str = "oarlock_raftnode::driver::snapshots";
 

@@ -20,7 +20,7 @@ use crate::queue::{Clock, Jobs};
 use crate::record::Record;
 use crate::run::{Budgets, Mode, Scheduler, batch_wakes};
 use crate::threads::Threads;
-use crate::{Error, Host, Machines, ManualHost};
+use crate::{Error, Host, Machines, ManualHost, log};
 
 /// The settings with which a host runs its groups by default. To change a setting, start from these, and not from
 /// [`Config::new`].

@@ -8,12 +8,12 @@ use oarlock_grouplog::GroupLog;
 use oarlock_raftnode::hosted::{Job, LogScope, Work};
 use oarlock_raftnode::membership::is_unspecified;
 
-use crate::Error;
 use crate::guard::Guard;
 use crate::meters::Meters;
 use crate::peers::{Links, Router};
 use crate::queue::{Jobs, Queue};
 use crate::run::{Replica, Scheduler, Watchdog, batch_wakes};
+use crate::{Error, log};
 
 /// The maximum number of passes whose messages share bundles. A worker that finds the queue empty sends at once.
 pub(crate) const PASSES_PER_TURN: usize = 64;

@@ -13,10 +13,10 @@ use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::transport::{PeerInfo, Refusal};
 use parking_lot::{Condvar, Mutex};
 
-use crate::Error;
 use crate::handshakes::{HandshakeOutcome, Handshakes, Objection, PROBE_TIMEOUT};
 use crate::peers::HostGuard;
 use crate::record::{Checked, Hello, Record};
+use crate::{Error, log};
 
 /// The host's record, and the host's first fatal error.
 pub(crate) struct Guard {

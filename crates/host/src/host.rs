@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::groups::{Founding, Groups};
 use crate::machines::Output;
 use crate::threads::{Threads, run_within};
-use crate::{Error, GroupStatus, HostStatus, Machines, RemovedMember};
+use crate::{Error, GroupStatus, HostStatus, Machines, RemovedMember, log};
 
 /// How long a shutdown waits for the log to close. If the disk hangs, the log stays open after the shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,9 +3,8 @@
 #![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
 
-// Routes `log::warn!` and the like to macros that tag each line with the thread's current host and group.
-extern crate self as log;
-use oarlock_grouplog::logstore::log_scope::macros::*;
+// Modules log through `use crate::log;`, so that each line names the host and the group for which its thread works.
+use oarlock_grouplog::logstore::log_scope::macros as log;
 
 /// The log of all groups, for its options and statistics.
 pub use oarlock_grouplog as grouplog;

@@ -1,10 +1,10 @@
 //! Names the host and the group in the log lines of a thread that works for many nodes.
 //!
-//! A crate takes part by two lines in its root, after which each `log::warn!` in it is one of [`macros`]:
+//! A crate takes part by this line in its root. In each module with `use crate::log;`, `log::warn!` is then one of
+//! [`macros`]:
 //!
 //! ```text
-//! extern crate self as log;
-//! use oarlock_logstore::log_scope::macros::*;
+//! use oarlock_logstore::log_scope::macros as log;
 //! ```
 
 use std::cell::Cell;

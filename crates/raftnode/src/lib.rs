@@ -14,9 +14,8 @@
 #![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
 
-// So that each `log::warn!` of this crate names the host and the group for which its thread works.
-extern crate self as log;
-use oarlock_logstore::log_scope::macros::*;
+// Modules log through `use crate::log;`, so that each line names the host and the group for which its thread works.
+use oarlock_logstore::log_scope::macros as log;
 
 #[cfg(feature = "wal")]
 pub use oarlock_wal as wal;

@@ -10,6 +10,7 @@ mod contracts;
 mod deny;
 mod imports;
 mod links;
+mod log_imports;
 mod log_targets;
 mod markdown;
 mod published;
@@ -72,6 +73,7 @@ const CHECKS: &[Check] = &[
     ("links", links::links),
     ("purity", purity::purity),
     ("imports", imports::imports),
+    ("log-imports", log_imports::log_imports),
     ("log-targets", log_targets::log_targets),
     ("published", published::published),
     ("seams", seams::seams),

@@ -12,6 +12,7 @@ use oarlock_membership::Cluster;
 use oarlock_wal::{Vfs, snapshot};
 
 use super::{LOG_TARGET, SetupError};
+use crate::log;
 use crate::markers::{self, FileError, Markers, exists, with_path};
 
 /// The directory, within each [`DataDir`], that gets the data of a replaced member. Nothing here ever deletes it.

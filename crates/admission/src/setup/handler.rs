@@ -18,6 +18,7 @@ use super::peers::{QUERY_APPLICATION, as_json, json};
 use super::repair::{EntryId, QUERY_HOLDS};
 use super::{Application, Intent, LOG_TARGET};
 use crate::ask::{Asker, as_cluster};
+use crate::log;
 use crate::network::{BoxFuture, Network};
 use crate::rounds::{QUERY_LOG_END, QUERY_PLAN};
 

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::peers::{LONG_TIMEOUT, StartingMember, as_json, json};
 use super::waits::{self, Applicant};
 use super::{Goal, LOG_TARGET, SetupError};
+use crate::log;
 use crate::rounds::{Evidence, Next, Rounds};
 use crate::survey::DEFAULT_TIMEOUT;
 

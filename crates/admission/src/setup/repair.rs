@@ -16,6 +16,7 @@ use super::log_end::{Exclusion, LogEnd};
 use super::peers::{LONG_TIMEOUT, StartingMember, as_json, json};
 use super::waits::Applicant;
 use super::{DataFault, Disk, LOG_TARGET, SetupError};
+use crate::log;
 use crate::markers::{Confirmation, Owner};
 use crate::network::Responder;
 use crate::rounds::Evidence;

@@ -25,8 +25,8 @@ use super::log_end::{AskerLog, Exclusion, LogEnd};
 use super::peers::{LONG_TIMEOUT, StartingMember, json};
 use super::replay::Members;
 use super::{Disk, Intent, LOG_TARGET, RescueGuard, SetupError};
-use crate::Fitness;
 use crate::rounds::{Evidence, Next, Peer};
+use crate::{Fitness, log};
 
 /// What the other members have answered so far, by their URLs. An earlier release does not tell where its log ends.
 #[derive(Default)]

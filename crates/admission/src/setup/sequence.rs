@@ -20,6 +20,7 @@ use super::{
     RescueGuard, SetupError, Started,
 };
 use crate::ask::Asker;
+use crate::log;
 use crate::markers::{self, FileError};
 use crate::network::{Network, PeerPort};
 

@@ -15,9 +15,9 @@ use twox_hash::XxHash3_64;
 
 use super::start::{check_founders, check_self, expect_empty, first_metadata, fresh, write};
 use super::{BootError, Recovered};
-use crate::SnapshotView;
 use crate::log_view::{ConfChangeIndex, LoggedIds};
 use crate::watched::ViewWriter;
+use crate::{SnapshotView, log};
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::backup";
 

@@ -12,6 +12,7 @@ use oarlock_wire::{Payload, SnapshotHead, levels};
 use raft::eraftpb::{Entry, EntryType};
 
 use super::BootError;
+use crate::log;
 use crate::log_view::ConfChangeIndex;
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::checks";

@@ -19,7 +19,7 @@ use oarlock_wire::{LogSummary, SnapshotHead, Window};
 use raft::eraftpb::HardState;
 
 use crate::log_view::{ConfChangeIndex, HistoryState, LoggedIds};
-use crate::{Config, LogView, StartError};
+use crate::{Config, LogView, StartError, log};
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap";
 

@@ -13,6 +13,7 @@ use raft::eraftpb::{Entry, EntryType};
 use super::metadata::has_own_data;
 use super::start::{read_metadata, recover, restart, write};
 use super::{BootError, Metadata, Recovered};
+use crate::log;
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::standalone";
 

@@ -11,6 +11,7 @@ use raft::eraftpb::{Entry, EntryType, HardState};
 use super::checks::{Boundaries, FoundSnapshot, check_log, find_snapshot, newest_stored};
 use super::metadata::{max_learners, rescue_proof, restoring, verdict, with_max_learners};
 use super::{BootError, Metadata, Recovered};
+use crate::log;
 use crate::log_view::{ConfChangeIndex, LoggedIds};
 use crate::util::failpoint::fail_point;
 use crate::util::ids::random_id;

@@ -10,8 +10,8 @@ use oarlock_wire::{AttributeUpdate, SnapshotHead};
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::Core;
-use crate::ChangeMembersError;
 use crate::effects::{Event, MembersApplied};
+use crate::{ChangeMembersError, log};
 
 const LOG_TARGET: &str = "oarlock_raftnode::core::conf";
 

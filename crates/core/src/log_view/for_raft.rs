@@ -6,8 +6,8 @@ use raft::eraftpb::{ConfState, Entry, EntryType, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::fetch::Fetches;
-use crate::LogView;
 use crate::util::chain::Chain;
+use crate::{LogView, log};
 
 const LOG_TARGET: &str = "oarlock_raftnode::storage::log_view::for_raft";
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use oarlock_membership::{Cluster, Member};
 use serde::Serialize;
 
-use crate::{Difference, NodeEnd, Vitals};
+use crate::{Difference, NodeEnd, Vitals, log};
 
 const LOG_TARGET: &str = "oarlock_raftnode::observer";
 

@@ -28,7 +28,7 @@ use crate::machines::Output;
 use crate::peers::{Descriptor, Endpoint, Invitation};
 use crate::record::RECORD_GROUP;
 use crate::run::{Mode, Replica};
-use crate::{Error, Group, Machines};
+use crate::{Error, Group, Machines, log};
 
 /// Why this host bootstraps a group.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use super::table::Groups;
 use crate::journal::{Hosts, Kind, is_of_history};
 use crate::peers::{Attachments, Endpoint, Note, Subject};
 use crate::run::Replica;
-use crate::{Error, Machines};
+use crate::{Error, Machines, log};
 
 /// The maximum number of deletions that wait to be recorded. Further ones are dropped, and their senders repeat them.
 const MAX_UNRECORDED: usize = 16_384;

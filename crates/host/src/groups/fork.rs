@@ -23,7 +23,7 @@ use super::table::{Claim, Entry, Groups};
 use crate::group::{FirstState, Fork, MakeChild, first_state};
 use crate::journal::{Kind, Pause};
 use crate::record::RECORD_GROUP;
-use crate::{Error, Group, Machines};
+use crate::{Error, Group, Machines, log};
 
 impl<M: Machines> Fork for Groups<M> {
     fn fork(

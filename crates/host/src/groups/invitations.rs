@@ -18,7 +18,7 @@ use super::table::{Claim, Groups};
 use crate::journal::{Kind, is_of_history};
 use crate::machines::Output;
 use crate::peers::{Invitation, Note, Subject};
-use crate::{Error, Group, Machines};
+use crate::{Error, Group, Machines, log};
 
 /// Invitations are dropped while this many long jobs are queued. Their senders repeat them.
 const MAX_WAITING_JOBS: usize = 4096;

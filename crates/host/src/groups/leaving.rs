@@ -23,7 +23,7 @@ use crate::journal::{Fact, Kind};
 use crate::machines::Output;
 use crate::peers::{Note, Subject};
 use crate::run::Replica;
-use crate::{Awaited, Error, Group, Machines, RemovedMember};
+use crate::{Awaited, Error, Group, Machines, RemovedMember, log};
 
 /// The maximum number of members that one visit looks at.
 const MAX_PER_VISIT: usize = 4096;

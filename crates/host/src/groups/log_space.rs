@@ -12,8 +12,8 @@ use oarlock_raftnode::{LogError, NodeError, Space};
 
 use super::table::Groups;
 use super::upkeep::VISIT_INTERVAL;
-use crate::Machines;
 use crate::permits::Permits;
+use crate::{Machines, log};
 
 /// The maximum number of groups that one visit asks to compact.
 const MAX_COMPACTIONS: usize = 256;

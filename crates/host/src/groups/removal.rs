@@ -19,7 +19,7 @@ use super::table::{Claim, Entry, Groups, Removal, State};
 use crate::journal::Kind;
 use crate::record::RECORD_GROUP;
 use crate::run::Replica;
-use crate::{Error, Machines};
+use crate::{Error, Machines, log};
 
 /// Amortises rewrites of the record, so that their total cost is linear. A rewrite is delayed while the record lists
 /// more than `LISTED_PER_STEP` removals per due step, plus `LISTED_PER_VISIT` per visit waited.

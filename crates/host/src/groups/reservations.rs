@@ -11,7 +11,7 @@ use oarlock_host_core::members::GroupMember;
 
 use super::table::{Groups, State};
 use crate::peers::{Note, Subject};
-use crate::{Error, Group, Machines};
+use crate::{Error, Group, Machines, log};
 
 impl<M: Machines> Groups<M> {
     pub(super) fn accepts(&self, group: GroupMember, descriptor: &[u8]) -> bool {

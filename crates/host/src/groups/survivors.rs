@@ -25,7 +25,7 @@ use super::inspect::describe;
 use super::table::{Claim, Entry, Groups, State};
 use crate::machines::Output;
 use crate::run::Replica;
-use crate::{Error, Machines, host_of};
+use crate::{Error, Machines, host_of, log};
 
 /// After this time without a request, a host drops its cached reports for a call.
 const CACHE_TIME: Duration = Duration::from_secs(60);

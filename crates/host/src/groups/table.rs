@@ -19,7 +19,7 @@ use super::upkeep::Upkeep;
 use crate::engine::Engine;
 use crate::machines::Output;
 use crate::run::Replica;
-use crate::{Error, GroupStatus, Machines};
+use crate::{Error, GroupStatus, Machines, log};
 
 /// The settings that all groups of a host share.
 pub(crate) struct Settings {

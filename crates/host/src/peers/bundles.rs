@@ -8,6 +8,7 @@ use prost::Message;
 
 use super::backlog::Totals;
 use super::row::Row;
+use crate::log;
 
 /// A bundle is closed before it exceeds this many bytes or payloads. A larger row goes alone.
 const BUNDLE_BYTES: usize = 256 << 10;

@@ -27,6 +27,7 @@ use super::row::{Body, Greeting, Refused, Row};
 use super::send_budget::Ticket;
 use super::session::{Session, Sessions};
 use super::warm_up::Wakefulness;
+use crate::log;
 use crate::queue::{Clock, MemberJobs};
 
 /// Once an endpoint has this many sessions, it adds further ones only for the node's peers and for outgoing snapshots.

@@ -19,6 +19,7 @@ use super::bundles::{Bundles, Traffic};
 use super::catalog::Catalog;
 use super::row::{Body, Row};
 use super::send_budget::SendBudget;
+use crate::log;
 use crate::permits::Permits;
 use crate::queue::Jobs;
 

@@ -42,6 +42,7 @@ use super::state::membership_check::MembershipCheck;
 use super::state::url_overrides::UrlOverrides;
 use super::state::watchdog::Watcher;
 use super::{panicked, snapshots};
+use crate::log;
 
 /// Starts a node from its configuration, the result of [`boot`](crate::bootstrap::boot), and the stores of log and
 /// snapshots.

@@ -13,6 +13,7 @@ use oarlock_wire::SnapshotHead;
 
 use super::runtime::JobKind;
 use super::state::NodeState;
+use crate::log;
 
 mod receive;
 mod send;

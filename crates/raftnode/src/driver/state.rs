@@ -35,6 +35,7 @@ use super::runtime::{JobKind, OwnThreads, Runtime, Work};
 use super::state::attributes::DesiredAttributes;
 use super::state::stalls::InlineWrite;
 use super::state::url_overrides::UrlOverrides;
+use crate::log;
 use crate::waiter::{Pending, Resolver, pending};
 
 pub(super) mod answers;

@@ -12,6 +12,7 @@ use oarlock_transport::Identity;
 use oarlock_wal::RealVfs;
 
 use super::NodeSetup;
+use crate::log;
 
 struct LibraryProgram<'a, 'b> {
     setup: &'a NodeSetup,

@@ -9,6 +9,7 @@ use oarlock_wire::ComparisonStep;
 
 use super::handoff::{Apply, ApplyQueue};
 use crate::driver::state::NodeState;
+use crate::log;
 
 /// A comparison for which the state machine is to give a fingerprint.
 #[derive(Clone, Copy, Debug)]

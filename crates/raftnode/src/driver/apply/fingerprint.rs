@@ -9,6 +9,7 @@ use oarlock_core::util::hex::Hex;
 use crate::driver::inbox::input::Control;
 use crate::driver::runtime::JobKind;
 use crate::driver::state::NodeState;
+use crate::log;
 
 /// Computes the fingerprint of the state at entry `index` in a background job, and passes it to the node to propose.
 pub(crate) fn answer(shared: &Arc<NodeState>, index: u64, fingerprint: Fingerprint) {

@@ -12,6 +12,7 @@ use raft::eraftpb::EntryType;
 
 use crate::driver::runtime::JobKind;
 use crate::driver::state::NodeState;
+use crate::log;
 
 /// Bytes of the log that are read at a time.
 const CHUNK_BYTES: u64 = 4 << 20;

@@ -8,6 +8,7 @@ use oarlock_core::util::chain::Chain;
 use oarlock_core::util::hex::Hex;
 
 use crate::driver::state::NodeState;
+use crate::log;
 
 /// The codes of `ENFILE` and `EMFILE`, on Linux, macOS and the BSDs.
 const OUT_OF_DESCRIPTORS: [i32; 2] = [23, 24];

@@ -26,6 +26,7 @@ use super::ack::Ack;
 use crate::driver::inbox::Urgency;
 use crate::driver::inbox::input::Control;
 use crate::driver::state::NodeState;
+use crate::log;
 
 /// The largest number of bytes that are written before a sync, so that earlier writes do not wait too long for it.
 const MAX_GROUP: u64 = 64 << 20;

@@ -6,8 +6,8 @@ use oarlock_core::util::hex::Hex;
 use oarlock_core::{NodeEnd, WaitError};
 
 use super::{NodeHandle, Running};
-use crate::Pending;
 use crate::driver::inbox::input::Control;
+use crate::{Pending, log};
 
 /// # Stopping
 impl<R: Send + 'static> NodeHandle<R> {

@@ -12,6 +12,7 @@ use crate::driver::disk::writer::WriteJob;
 use crate::driver::requests::conditions::Condition;
 use crate::driver::snapshots::{self, SnapshotRequests};
 use crate::driver::state::NodeState;
+use crate::log;
 
 /// The pause between two compactions on a full disk doubles from the first up to the second.
 const FIRST_FULL_DISK_PAUSE: Duration = Duration::from_millis(500);

@@ -14,6 +14,7 @@ use super::Node;
 use crate::driver::apply::handoff::ApplyJob;
 use crate::driver::disk::writer::WriteJob;
 use crate::driver::inbox::input::Control;
+use crate::log;
 
 impl Node {
     pub(super) fn on_control(&mut self, control: Control) -> Result<(), NodeError> {

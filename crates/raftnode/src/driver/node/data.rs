@@ -11,6 +11,7 @@ use raft::eraftpb::MessageType::{MsgHeartbeat, MsgHeartbeatResponse};
 use super::{Node, status};
 use crate::driver::inbox::input::{Data, ReadKind};
 use crate::driver::requests::proposal::Proposal;
+use crate::log;
 use crate::waiter::Resolver;
 
 impl Node {

@@ -13,6 +13,7 @@ use oarlock_logstore::LogError;
 
 use super::Node;
 use crate::driver::disk::writer::WriteJob;
+use crate::log;
 
 impl Node {
     #[deny(clippy::wildcard_enum_match_arm)]

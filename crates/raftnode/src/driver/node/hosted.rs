@@ -12,6 +12,7 @@ use super::event_loop::{LoopState, guard_stop};
 use crate::driver::requests::waiters::WaiterTable;
 use crate::driver::runtime::{Memory, Work};
 use crate::driver::state::NodeState;
+use crate::log;
 
 /// The pause between two checks whether the log and the state machine of a stopping node are dropped.
 const STOP_POLL: Duration = Duration::from_millis(50);

@@ -11,6 +11,7 @@ use oarlock_membership::Levels;
 use oarlock_wire::levels::MEMBER_REQUESTS;
 
 use super::Node;
+use crate::log;
 
 impl Node {
     pub(super) fn has_request_level(&self) -> bool {

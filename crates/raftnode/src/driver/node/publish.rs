@@ -8,6 +8,7 @@ use oarlock_membership::ProposalId;
 use oarlock_wire::{AttributeUpdate, Forward, ForwardKind, Payload};
 
 use super::Node;
+use crate::log;
 
 /// The pause between two comparisons of the cluster's record with this member's attributes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

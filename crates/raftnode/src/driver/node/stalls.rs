@@ -8,6 +8,7 @@ use oarlock_core::driver::stall::has_stalled;
 
 use super::Node;
 use super::slowness::{SLOWER_FACTOR, Trailing, WriteLatency};
+use crate::log;
 
 /// After a leader has handed over because of its slow disk, it is not preferred as a leader for this many election
 /// timeouts.

@@ -11,6 +11,7 @@ use oarlock_core::{Event, NodeEnd, ProposeError, ReadError, Role, TransferError}
 
 use super::{Node, Threads, status};
 use crate::driver::inbox::input::Data;
+use crate::log;
 
 impl Node {
     pub(super) fn on_stop(&mut self, transfer_until: Option<Instant>) {

@@ -21,6 +21,7 @@ use crate::driver::inbox::input::{Control, Data};
 use crate::driver::snapshots;
 use crate::driver::state::url_overrides::UrlOverrides;
 use crate::driver::state::{NodeState, Published};
+use crate::log;
 
 /// Answers queries of kinds that the node does not know; see [`NodeBuilder::queries`](crate::NodeBuilder::queries).
 pub(crate) type Queries = Arc<dyn Fn(&str, Bytes) -> Option<Bytes> + Send + Sync>;

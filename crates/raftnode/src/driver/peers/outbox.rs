@@ -13,6 +13,7 @@ use raft::eraftpb::{Message, MessageType};
 use super::handler::TransportPeers;
 use crate::driver::snapshots::OutgoingSnapshots;
 use crate::driver::state::NodeState;
+use crate::log;
 
 pub(crate) struct Outbox {
     shared: Arc<NodeState>,

@@ -19,6 +19,7 @@ use raft::eraftpb::Message;
 
 use crate::driver::inbox::input::Control;
 use crate::driver::state::{NodeState, Published};
+use crate::log;
 
 /// How long a received snapshot waits until older entries are applied. By default, its sender waits as long for an
 /// answer (`TcpOptions::snapshot_timeout`).

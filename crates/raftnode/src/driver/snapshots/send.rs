@@ -15,6 +15,7 @@ use raft::eraftpb::Message;
 use super::pause;
 use crate::driver::inbox::input::Control;
 use crate::driver::state::NodeState;
+use crate::log;
 
 /// The largest number of snapshots that are sent at the same time (O10), as in etcd.
 const MAX_IN_FLIGHT: usize = 16;

@@ -18,6 +18,7 @@ use crate::driver::inbox::input::Control;
 use crate::driver::panicked;
 use crate::driver::runtime::JobKind;
 use crate::driver::state::NodeState;
+use crate::log;
 
 /// Writes a snapshot of this node's state in a job. Unless the node stops, the outcome is reported, as
 /// [`Control::SnapshotTaken`], [`Control::SnapshotFailed`] or [`Control::SnapshotAbandoned`], because no other snapshot

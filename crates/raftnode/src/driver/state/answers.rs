@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use super::NodeState;
 use super::questions::MAX_BYTES;
 use crate::driver::runtime::{JobKind, Runtime};
+use crate::log;
 
 /// Answers the questions that members ask the leader: see
 /// [`NodeBuilder::answer_questions`](crate::NodeBuilder::answer_questions).

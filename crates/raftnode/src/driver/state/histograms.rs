@@ -10,6 +10,7 @@ use oarlock_transport::Transport;
 use prometheus::{Histogram, HistogramOpts, HistogramVec};
 
 use super::NodeState;
+use crate::log;
 
 /// The pause between two rounds of probes. etcd probes every 4 s, and records an average every 30 s.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);

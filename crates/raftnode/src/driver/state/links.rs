@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::NodeState;
 use crate::driver::question_allowance::QuestionAllowance;
+use crate::log;
 
 /// The limit of remembered peers. Known members are few, but any process can dial and claim any id.
 const MAX_LINKS: usize = 256;

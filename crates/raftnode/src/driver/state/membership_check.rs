@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 
 use super::NodeState;
 use crate::driver::inbox::input::Control;
+use crate::log;
 
 /// The pause between two rounds of questions, at first and at most.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));

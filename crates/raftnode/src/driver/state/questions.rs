@@ -20,6 +20,7 @@ use super::NodeState;
 use crate::driver::question_allowance::MAX_SMALL_BYTES;
 use crate::driver::question_link::QuestionLink;
 use crate::driver::runtime::Work;
+use crate::log;
 use crate::waiter::{Pending, Resolver, pending};
 
 /// The limit of the questions that wait, in bytes. A single one may be larger.

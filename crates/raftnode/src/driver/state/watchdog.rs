@@ -12,6 +12,7 @@ use oarlock_core::util::hex::Hex;
 use super::NodeState;
 use crate::driver::inbox::input::Control;
 use crate::driver::panicked;
+use crate::log;
 
 /// Ends the watching thread when it is dropped.
 pub(crate) struct Watcher(Arc<NodeState>);
