@@ -9,6 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
+use oarlock_kv::pb::AlarmType;
 use serde::Serialize;
 
 use crate::{error::Error, http::json, node::Backend, replica::quota, tasks::level_warning};
@@ -76,25 +77,24 @@ async fn health<B: Backend>(
 
 /// Why `/health` fails, if it does.
 async fn complaint(backend: &impl Backend, quota: Option<u64>, query: &str) -> Option<String> {
-    for alarm in quota::alarms(backend.kv(), quota, backend.vitals().member_id) {
+    let vitals = backend.vitals();
+    for alarm in quota::alarms(backend.kv(), quota, vitals.member_id) {
         let name = alarm.alarm().as_str_name();
         if !has_parameter(query, "exclude", name) {
             return Some(format!("ALARM {name}"));
         }
     }
-    if backend.vitals().is_quarantined {
+    if vitals.is_quarantined {
         return Some("QUARANTINED".to_owned());
     }
     if has_parameter(query, "serializable", "true") {
         return None;
     }
 
-    if backend.vitals().leader == 0 {
+    if vitals.leader == 0 {
         return Some("RAFT NO LEADER".to_owned());
     }
-    if !has_parameter(query, "exclude", "NOSPACE")
-        && backend.problems().await.contains(&Error::DiskFull.to_string())
-    {
+    if !has_parameter(query, "exclude", "NOSPACE") && backend.is_disk_full().await {
         return Some("DISK FULL".to_owned());
     }
     if let Err(error) = read(backend).await {
@@ -102,7 +102,7 @@ async fn complaint(backend: &impl Backend, quota: Option<u64>, query: &str) -> O
     }
 
     // After the read, so that a member which replays its log knows that it was added.
-    let awaits_promotion = backend.cluster().awaits_promotion(backend.vitals().member_id);
+    let awaits_promotion = backend.cluster().awaits_promotion(vitals.member_id);
     awaits_promotion.then(|| "AWAITING PROMOTION".to_owned())
 }
 
@@ -200,8 +200,7 @@ impl Check {
             }
             Self::DataCorruption => {
                 let alarms = quota::alarms(backend.kv(), *quota, id);
-                let is_corrupt =
-                    alarms.iter().any(|alarm| alarm.alarm().as_str_name() == "CORRUPT");
+                let is_corrupt = alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt);
                 if is_corrupt { Err(CheckError::Corrupt) } else { Ok(()) }
             }
             // Keys are in memory. A lock that is held for ever would make this hang, and the probe give up.

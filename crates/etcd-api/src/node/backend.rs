@@ -105,6 +105,11 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
         false
     }
 
+    /// Whether this member's disk is nearly full, so that it refuses commands.
+    fn is_disk_full(&self) -> impl Future<Output = bool> + Send {
+        async { false }
+    }
+
     /// Texts about problems of the node, except a missing leader.
     fn problems(&self) -> impl Future<Output = Vec<String>> + Send;
 

@@ -299,6 +299,10 @@ impl Backend for Node {
         *self.0.shedding.borrow()
     }
 
+    async fn is_disk_full(&self) -> bool {
+        self.status().await.is_some_and(|status| status.disk_full)
+    }
+
     async fn problems(&self) -> Vec<String> {
         let Some(status) = self.status().await else { return Vec::new() };
         let lost = status.quarantined.map(|lost| match lost.verdict {
