@@ -5,6 +5,8 @@ mod node;
 mod token;
 pub(crate) use token::TokenFault;
 
+use std::{error::Error as _, sync::Arc};
+
 use oarlock_grpc::LimitWarning;
 use oarlock_kv::{ReadError, Refusal, Rejection, auth::AuthError};
 use oarlock_membership::ChangeError;
@@ -179,6 +181,20 @@ impl Error {
         warning.log(format_args!("refused a request beyond {limit}"));
     }
 
+    /// The status with this error's text and `code`. An error on which the server acts later stays in it as its source.
+    pub(crate) fn into_status(self, code: Code) -> Status {
+        let mut status = Status::new(code, self.to_string());
+        if matches!(self, Self::NotSupportedForLearner | Self::Stopped) {
+            status.set_source(Arc::new(self));
+        }
+        status
+    }
+
+    /// The error that [`into_status`](Self::into_status) has kept in `status`.
+    pub(crate) fn kept_in(status: &Status) -> Option<&Self> {
+        status.source()?.downcast_ref()
+    }
+
     /// The gRPC code.
     pub(crate) fn code(&self) -> Code {
         match self {
@@ -299,6 +315,7 @@ impl From<ChangeError> for Error {
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
         error.log_limit(); // the refusals of all paths pass here
-        Self::new(error.code(), error.to_string())
+        let code = error.code();
+        error.into_status(code)
     }
 }

@@ -95,6 +95,7 @@ fn message(json: &[u8], schema: &'static Message) -> Result<Bytes, Status> {
         }
         Ok(()) => Ok(frame(message)),
         Err(error) => {
+            // serde_json names the kind of a syntax error only in its text.
             if error.to_string().starts_with("recursion limit") {
                 TOO_DEEP.log("refused a request beyond the limit for the depth of JSON");
             }

@@ -210,7 +210,7 @@ impl<B: Backend> Drop for Waiter<B> {
         runtime.spawn(async move {
             let _until_it_is_deleted = cleanup;
             while let Err(error) = api.delete_if(&caller, condition.clone()).await {
-                if error.message() == Error::Stopped.to_string() {
+                if Error::kept_in(&error) == Some(&Error::Stopped) {
                     return; // the key ends with its lease
                 }
                 log::debug!(
@@ -287,8 +287,12 @@ pub(super) fn first_of(found: RangeResponse) -> (Option<KeyValue>, ResponseHeade
 /// that the client tries another member.
 pub(super) fn lock_status(error: impl Into<Status>) -> Status {
     let error = error.into();
-    match error.code() {
-        Code::Unavailable => error,
-        _ => Status::unknown(error.message()),
+    if error.code() == Code::Unavailable {
+        return error;
+    }
+
+    match Error::kept_in(&error) {
+        Some(cause) => cause.clone().into_status(Code::Unknown),
+        None => Status::unknown(error.message()),
     }
 }

@@ -9,6 +9,7 @@ use axum::{
 };
 use oarlock_grpc::is_grpc;
 use oarlock_kv::Refusal;
+use tonic::Status;
 
 use super::ClientVersion;
 use crate::error::Error;
@@ -38,8 +39,9 @@ pub(super) async fn explain_unserved(request: Request, next: Next) -> Response {
     let version = ClientVersion::of(request.headers());
     let mut response = next.run(request).await;
 
-    let message = response.headers().get(GRPC_MESSAGE);
-    if message.is_some_and(|message| *message == escaped(&Error::NotSupportedForLearner)) {
+    // tonic leaves the status of a refused call among the extensions of its response.
+    let refusal = response.extensions().get::<Status>().and_then(Error::kept_in);
+    if refusal == Some(&Error::NotSupportedForLearner) {
         response.headers_mut().insert(GRPC_STATUS, i32::from(version.learner_code(&path)).into());
     }
 
@@ -63,6 +65,8 @@ const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const INVALID_ARGUMENT: &str = "3";
 
 /// Gives tonic's error for a message that is nested too deeply the code and the text of our own check.
+///
+/// tonic keeps only the text of prost's error, so nothing else tells it from other errors of decoding.
 fn reword(mut response: Response) -> Response {
     let message = response.headers().get(GRPC_MESSAGE).and_then(|message| message.to_str().ok());
     if message.is_some_and(|message| message.ends_with("recursion%20limit%20reached"))
