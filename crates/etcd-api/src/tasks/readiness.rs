@@ -14,13 +14,14 @@ const LONG_PAUSE: Duration = Duration::from_millis(100);
 /// Resolves once a write of any kind would be served.
 pub(crate) async fn wait(backend: impl Backend) {
     let mut pause = PAUSE;
-    while !is_ready(&backend).await {
+    while !probe(&backend).await {
         tokio::time::sleep(pause).await;
         pause = LONG_PAUSE.min(pause + pause / 8);
     }
 }
 
-async fn is_ready(backend: &impl Backend) -> bool {
+/// Makes a linearizable read and waits for the level. Returns whether a write would be served.
+async fn probe(backend: &impl Backend) -> bool {
     let vitals = backend.vitals();
     if vitals.leader == 0 || backend.read_index().await.is_err() {
         return false;

@@ -28,7 +28,7 @@ pub(crate) async fn watch_fitness(
         let sheds = if vitals.is_disk_full && !vitals.is_quarantined {
             let cluster = node.cluster();
             let transport = Arc::clone(&transport);
-            spawn_blocking(move || have_fit_majority(&cluster, own, &*transport))
+            spawn_blocking(move || ask_for_fit_majority(&cluster, own, &*transport))
                 .await
                 .unwrap_or(false)
         } else {
@@ -49,12 +49,14 @@ pub(crate) async fn watch_fitness(
     }
 }
 
-fn have_fit_majority(cluster: &Cluster, own: u64, transport: &dyn Transport) -> bool {
+/// Asks the other voters, and returns whether those that are fit are a majority.
+fn ask_for_fit_majority(cluster: &Cluster, own: u64, transport: &dyn Transport) -> bool {
     let fit = thread::scope(|scope| {
         // All are asked before the first answer is waited for.
         let mut asked = Vec::new();
         for peer in cluster.voters().filter(|voter| voter.id != own) {
-            let query = thread::Builder::new().spawn_scoped(scope, move || is_fit(peer, transport));
+            let query =
+                thread::Builder::new().spawn_scoped(scope, move || ask_if_fit(peer, transport));
             asked.extend(query.ok());
         }
         asked.into_iter().filter_map(|query| query.join().ok()).filter(|is_fit| *is_fit).count()
@@ -62,7 +64,7 @@ fn have_fit_majority(cluster: &Cluster, own: u64, transport: &dyn Transport) -> 
     quorum::is_majority(fit, cluster.voters().count())
 }
 
-fn is_fit(peer: &Member, transport: &dyn Transport) -> bool {
+fn ask_if_fit(peer: &Member, transport: &dyn Transport) -> bool {
     let answer =
         transport.query(peer.id, &peer.peer_urls, Fitness::QUERY, Bytes::new(), ANSWER_TIMEOUT);
     Fitness::of(&answer) == Some(Fitness::Fit)
