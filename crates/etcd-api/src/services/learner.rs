@@ -39,12 +39,16 @@ impl ClientVersion {
 
     /// The code for a call of the method at `path`.
     pub(crate) fn learner_code(self, path: &str) -> Code {
-        let is_final = match self.0 {
-            Some(version) => version >= (3, 6),
-            None => path.rsplit('/').next().is_some_and(|method| WRITES.contains(&method)),
-        };
-        if is_final { Code::FailedPrecondition } else { Code::Unavailable }
+        match self.0 {
+            Some(version) if version >= (3, 6) => Code::FailedPrecondition,
+            None if is_write(path) => Code::FailedPrecondition,
+            Some(_) | None => Code::Unavailable,
+        }
     }
+}
+
+fn is_write(path: &str) -> bool {
+    path.rsplit('/').next().is_some_and(|method| WRITES.contains(&method))
 }
 
 fn major_and_minor(version: &HeaderValue) -> Option<(u32, u32)> {
