@@ -58,13 +58,12 @@ impl DirLock {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened.ok(),
         };
-        let mut is_taken = false;
-        if let Some(file) = &file {
+        let is_taken = file.as_ref().is_some_and(|file| {
             // Any other error means that the file system has no locks.
             let is_locked = matches!(try_lock(file), Err(TryLockError::WouldBlock));
             // A failed restore may have removed the directory.
-            is_taken = is_locked || !is_at(file, dir);
-        }
+            is_locked || !is_at(file, dir)
+        });
 
         unfinished(dir)?;
         if is_taken {

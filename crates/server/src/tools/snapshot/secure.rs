@@ -14,12 +14,15 @@ use crate::exit::{Failure, Kind};
 /// # Errors
 /// The flags do not say whom to trust, or a file cannot be used.
 pub(super) fn dialler(flags: &SaveFlags, file: Option<&str>) -> Result<TlsDialler, Failure> {
-    let ca = if flags.insecure_skip_tls_verify { None } else { flags.cacert.as_deref() };
-    if ca.is_none() && !flags.insecure_skip_tls_verify {
-        let error = "the member's certificate needs a CA: give --cacert, or --insecure-skip-tls-verify to trust \
-            anybody";
-        return Err(Failure::new(Kind::Usage, error));
-    }
+    let ca = match (&flags.cacert, flags.insecure_skip_tls_verify) {
+        (_, true) => None,
+        (Some(ca), false) => Some(ca.as_path()),
+        (None, false) => {
+            let error = "the member's certificate needs a CA: give --cacert, or --insecure-skip-tls-verify to trust \
+                anybody";
+            return Err(Failure::new(Kind::Usage, error));
+        }
+    };
 
     let config = match (&flags.cert, &flags.key) {
         (Some(cert), Some(key)) => with_certificate(cert, key, ca),
