@@ -19,6 +19,9 @@ use crate::exit::Failure;
 const DEPTH: usize = 4;
 
 /// Names the owner, if a start was denied access and the member's data, or the place for it, is another user's.
+///
+/// The text is searched because some denials arrive only as text, such as the reason why a repair has failed. The words
+/// are not ours: the standard library prints both them and the error.
 pub(crate) fn explain(failure: Failure, config: &Config) -> Failure {
     if !failure.text().contains(&Errno::ACCESS.to_string()) {
         return failure;
