@@ -36,11 +36,10 @@ use super::peers::handler::{PeerHandler, Queries};
 use super::requests::timing::Timing;
 use super::requests::waiters::Waiters;
 use super::runtime::Runtime;
-use super::state::NodeState;
 use super::state::answers::{Answerer, Question};
-use super::state::membership_check::MembershipCheck;
 use super::state::url_overrides::UrlOverrides;
 use super::state::watchdog::Watcher;
+use super::state::{NodeOptions, NodeState};
 use super::{panicked, snapshots};
 use crate::log;
 
@@ -91,15 +90,8 @@ pub struct NodeBuilder {
     observer: Arc<dyn Observer>,
     queries: Option<Queries>,
     answerer: Option<Answerer>,
-    keeps_own_data: bool,
-    profile: Option<Profile>,
     machine_level: u32,
-    attributes: Option<Attributes>,
-    configured_urls: Vec<String>,
-    url_overrides: UrlOverrides,
-    data_dir: Option<PathBuf>,
-    ends_at_lost_entries: bool,
-    is_service: bool,
+    options: NodeOptions,
     apply_thread: Option<Spawn>,
 }
 
@@ -131,16 +123,9 @@ impl NodeBuilder {
             observer: Arc::new(NoObserver),
             queries: None,
             answerer: None,
-            keeps_own_data: false,
-            profile: None,
             machine_level: 0,
-            attributes: None,
-            configured_urls: Vec::new(),
-            url_overrides: UrlOverrides::default(),
-            data_dir: None,
+            options: NodeOptions::default(),
             apply_thread: None,
-            ends_at_lost_entries: false,
-            is_service: false,
         }
     }
 
@@ -148,7 +133,7 @@ impl NodeBuilder {
     /// [`NodeHandle::publish`](NodeHandle::publish). Defaults to those that the cluster knows.
     #[must_use]
     pub fn publish(mut self, name: impl Into<String>, client_urls: Vec<String>) -> Self {
-        self.attributes = Some(Attributes { name: name.into(), client_urls });
+        self.options.attributes = Some(Attributes { name: name.into(), client_urls });
         self
     }
 
@@ -159,7 +144,7 @@ impl NodeBuilder {
     /// profile, or set [`Config::max_levels`].
     #[must_use]
     pub fn profile(mut self, profile: Profile) -> Self {
-        self.profile = Some(profile);
+        self.options.profile = Some(profile);
         self
     }
 
@@ -167,7 +152,7 @@ impl NodeBuilder {
     /// [`StateMachine::keeps_own_data`] and [`ApplyQueue::flush_due`]. Defaults to `false`.
     #[must_use]
     pub fn keeps_own_data(mut self, keeps: bool) -> Self {
-        self.keeps_own_data = keeps;
+        self.options.keeps_own_data = keeps;
         self
     }
 
@@ -177,7 +162,7 @@ impl NodeBuilder {
     /// member, [`Observer::peer_urls_differ`] is called. Defaults to none, which uses the URLs that the cluster knows.
     #[must_use]
     pub fn peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.configured_urls = urls.into_iter().map(Into::into).collect();
+        self.options.configured_urls = urls.into_iter().map(Into::into).collect();
         self
     }
 
@@ -200,7 +185,7 @@ impl NodeBuilder {
         mut self,
         new_urls: impl Fn(&Member) -> Vec<String> + Send + Sync + 'static,
     ) -> Self {
-        self.url_overrides = UrlOverrides(Arc::new(new_urls));
+        self.options.url_overrides = UrlOverrides(Arc::new(new_urls));
         self
     }
 
@@ -245,7 +230,7 @@ impl NodeBuilder {
     /// Whether the node ends when it has stored that its log has lost entries, so that the next start repairs it.
     #[cfg(feature = "wal")]
     pub(crate) const fn ends_at_lost_entries(mut self, ends: bool) -> Self {
-        self.ends_at_lost_entries = ends;
+        self.options.ends_at_lost_entries = ends;
         self
     }
 
@@ -258,7 +243,7 @@ impl NodeBuilder {
     #[must_use]
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         let dir = dir.into();
-        self.data_dir = Some(std::path::absolute(&dir).unwrap_or(dir));
+        self.options.data_dir = Some(std::path::absolute(&dir).unwrap_or(dir));
         self
     }
 
@@ -275,7 +260,7 @@ impl NodeBuilder {
     #[doc(hidden)]
     #[must_use]
     pub const fn for_service(mut self) -> Self {
-        self.is_service = true;
+        self.options.is_service = true;
         self
     }
 
@@ -408,7 +393,7 @@ impl NodeBuilder {
     ) -> Result<(PreparedNode, Machine<S>), StartError> {
         let applied = machine.applied_index();
         self.machine_level = machine.max_level();
-        self.keeps_own_data = machine.keeps_own_data();
+        self.options.keeps_own_data = machine.keeps_own_data();
         let mut start = self.prepare(applied, host)?;
 
         let NodeParts { shared, recovered, .. } = &start.parts;
@@ -429,9 +414,9 @@ impl NodeBuilder {
         applied: u64,
         host: Option<Arc<dyn Runtime>>,
     ) -> Result<PreparedNode, StartError> {
-        let Self { config, keeps_own_data, profile, recovered, store, snapshots, .. } = self;
+        let Self { config, recovered, store, snapshots, .. } = self;
         config.validate()?;
-        let uses_later_formats = keeps_own_data || profile.is_some();
+        let uses_later_formats = self.options.keeps_own_data || self.options.profile.is_some();
         let needs_levels = uses_later_formats && config.max_levels.is_none();
         let allowed =
             if needs_levels { config.clone().max_levels(Levels::ALL) } else { config.clone() };
@@ -449,17 +434,9 @@ impl NodeBuilder {
         let applied = recovered.trusted_index(applied)?;
         recovered.check_max_learners()?;
 
-        let Self { observer, attributes, data_dir, queries, answerer, .. } = self;
-        let mut shared =
-            NodeState::new(config, &recovered, snapshots, observer, gate, attributes, host);
-        shared.keeps_own_data = keeps_own_data;
-        shared.profile = Mutex::new(profile);
-        shared.configured_urls = self.configured_urls;
-        shared.url_overrides = self.url_overrides;
-        shared.ends_at_lost_entries = self.ends_at_lost_entries;
-        shared.is_service = self.is_service;
-        if !shared.is_hosted {
-            shared.membership_check = Some(Box::new(MembershipCheck::new(&recovered, data_dir)?));
+        let Self { observer, options, queries, answerer, .. } = self;
+        let shared = NodeState::new(config, &recovered, snapshots, observer, gate, options, host)?;
+        if !shared.is_hosted() {
             warn_of_unspecified_urls(&shared.configured_urls, &recovered);
         }
 
@@ -621,7 +598,7 @@ impl NodeParts {
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<Assembled<R>, StartError> {
         let Self { shared, recovered, queries, applied } = self;
-        if shared.is_hosted {
+        if shared.is_hosted() {
             core.disable_read_overlap();
         } else {
             // A host recognizes older copies by its own record of starts, once for all its groups.

@@ -53,7 +53,7 @@ impl Hosted {
             apply: Mutex::new(Some(apply)),
         });
 
-        let _ = parts.shared.hosted_loop.set(Arc::downgrade(&parts) as Weak<dyn EventLoop>); // set here only
+        parts.shared.set_hosted_loop(Arc::downgrade(&parts) as Weak<dyn EventLoop>);
         parts.shared.runtime.wake(Work::Pass);
         Self(parts)
     }
@@ -130,7 +130,7 @@ impl Hosted {
     /// [`Runtime::liveness`](super::runtime::Runtime::liveness).
     #[must_use]
     pub fn is_asleep(&self) -> bool {
-        self.0.shared.is_asleep.load(std::sync::atomic::Ordering::Relaxed)
+        self.0.shared.is_asleep()
     }
 
     /// The size of the node's log in bytes, as of the last [`sync`](Self::sync).

@@ -128,7 +128,7 @@ impl Node {
         let mut out = Outbox::new(Arc::clone(&shared), transport);
         let own = shared.id;
         let transport = Arc::clone(out.transport());
-        if shared.is_hosted {
+        if shared.is_hosted() {
             out.peers.add(own, &*transport, recovered.contacts.iter().cloned()); // a host dials no member's URL
         } else {
             out.peers.begin_replay(&*transport, recovered);

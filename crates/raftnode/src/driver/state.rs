@@ -11,6 +11,7 @@
 //! and warns.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant, SystemTime};
@@ -21,7 +22,7 @@ use oarlock_core::driver::apply::Applier;
 use oarlock_core::driver::publish::Attributes;
 use oarlock_core::driver::{Counters, HistoryState, Subscribers, after};
 use oarlock_core::util::hex::Hex;
-use oarlock_core::{Comparison, Config, NodeEnd, Observer, Status, Vitals, WaitError};
+use oarlock_core::{Comparison, Config, NodeEnd, Observer, StartError, Status, Vitals, WaitError};
 use oarlock_logstore::{SnapshotId, SnapshotStore};
 use oarlock_membership::{Cluster, Profile, ProposalId, RescueProof};
 use oarlock_transport::Transport;
@@ -29,8 +30,8 @@ use oarlock_wire::LogSummary;
 use oarlock_wire::levels::Gate;
 use parking_lot::{Condvar, Mutex};
 
+use super::inbox::Inbox;
 use super::inbox::input::Control;
-use super::inbox::{EventLoop, Inbox};
 use super::runtime::{JobKind, OwnThreads, Runtime, Work};
 use super::state::attributes::DesiredAttributes;
 use super::state::stalls::InlineWrite;
@@ -42,30 +43,39 @@ pub(super) mod answers;
 mod attributes;
 #[cfg(feature = "metrics")]
 pub(super) mod histograms;
+mod kind;
 mod levels;
 mod links;
-pub(super) mod membership_check;
+mod membership_check;
 pub(super) mod questions;
 pub(super) mod shared_apply;
 pub(super) mod stalls;
 pub(super) mod url_overrides;
 pub(super) mod watchdog;
 use answers::IncomingQuestions;
+use kind::NodeKind;
 use links::Links;
+use membership_check::MembershipCheck;
 use questions::OutgoingQuestions;
-use shared_apply::SharedApply;
+
+/// What the owner has told the builder. The fields of [`NodeState`] with the same names explain them.
+#[derive(Default)]
+pub(crate) struct NodeOptions {
+    pub(crate) keeps_own_data: bool,
+    pub(crate) ends_at_lost_entries: bool,
+    pub(crate) is_service: bool,
+    pub(crate) attributes: Option<Attributes>,
+    pub(crate) profile: Option<Profile>,
+    pub(crate) configured_urls: Vec<String>,
+    pub(crate) url_overrides: UrlOverrides,
+    /// See [`NodeBuilder::data_dir`](crate::NodeBuilder::data_dir).
+    pub(crate) data_dir: Option<PathBuf>,
+}
 
 pub(crate) struct NodeState {
     pub(crate) id: u64,
     pub(crate) runtime: Arc<dyn Runtime>,
-    /// Whether the node has no threads of its own.
-    pub(crate) is_hosted: bool,
-    /// Whether such a node needs no ticks, as of its last pass.
-    pub(crate) is_asleep: AtomicBool,
-    /// The event loop of such a node.
-    pub(crate) hosted_loop: OnceLock<Weak<dyn EventLoop>>,
-    /// The apply loop, if the node's loop may run it too.
-    pub(crate) shared_apply: OnceLock<Box<SharedApply>>,
+    kind: NodeKind,
     /// The present limit for the bytes of all proposals that wait for their result.
     max_pending_bytes: AtomicU64,
     /// The configuration at the start. Read settings that may change from `settings`, or from a thread's copy of it.
@@ -79,8 +89,6 @@ pub(crate) struct NodeState {
     pub(crate) ends_at_lost_entries: bool,
     /// See [`NodeBuilder::for_service`](crate::NodeBuilder::for_service).
     pub(crate) is_service: bool,
-    /// `None` for a node without threads, which asks nobody.
-    pub(super) membership_check: Option<Box<membership_check::MembershipCheck>>,
     /// See [`StateMachine::session_level`](crate::StateMachine::session_level).
     pub(crate) session_level: AtomicU32,
     pub(crate) subscribers: Subscribers,
@@ -192,17 +200,24 @@ impl Published {
 }
 
 impl NodeState {
+    /// A node without threads has a `host`. One with threads is refused if its directory is marked as a duplicate.
     pub(crate) fn new(
         config: Config,
         recovered: &Recovered,
         snapshots: Arc<dyn SnapshotStore>,
         observer: Arc<dyn Observer>,
         gate: Gate,
-        attributes: Option<Attributes>,
+        options: NodeOptions,
         host: Option<Arc<dyn Runtime>>,
-    ) -> Self {
-        let inbox = Inbox::new(config.max_waiting_proposals, host.clone());
+    ) -> Result<Self, StartError> {
         let is_hosted = host.is_some();
+        let kind = if is_hosted {
+            NodeKind::Hosted { event_loop: OnceLock::new(), is_asleep: AtomicBool::new(false) }
+        } else {
+            let membership_check = Box::new(MembershipCheck::new(recovered, options.data_dir)?);
+            NodeKind::Threads { shared_apply: OnceLock::new(), membership_check }
+        };
+        let inbox = Inbox::new(config.max_waiting_proposals, host.clone());
         let runtime = host.unwrap_or_else(|| Arc::new(OwnThreads));
 
         let mut vitals = Vitals::default();
@@ -214,20 +229,16 @@ impl NodeState {
         let start_nonce = runtime.random().max(1);
         let sequence = sequence_base(recovered.incarnation, is_hosted.then_some(start_nonce));
 
-        Self {
+        Ok(Self {
             id: recovered.id,
-            is_hosted,
-            is_asleep: AtomicBool::new(false),
-            hosted_loop: OnceLock::new(),
-            shared_apply: OnceLock::new(),
+            kind,
             max_pending_bytes: AtomicU64::new(config.max_uncommitted_bytes),
             inbox: CachePadded::new(inbox),
             settings: Mutex::new(config.clone()),
             max_request_bytes: AtomicUsize::new(config.max_request_bytes),
-            keeps_own_data: false,
-            ends_at_lost_entries: false,
-            is_service: false,
-            membership_check: None,
+            keeps_own_data: options.keeps_own_data,
+            ends_at_lost_entries: options.ends_at_lost_entries,
+            is_service: options.is_service,
             session_level: AtomicU32::new(0),
             subscribers: Subscribers::default(),
             handshake_seen: AtomicBool::new(false),
@@ -249,15 +260,15 @@ impl NodeState {
             inline_write: InlineWrite::default(),
             transport: OnceLock::new(),
             links: Links::default(),
-            configured_urls: Vec::new(),
-            url_overrides: UrlOverrides::default(),
+            configured_urls: options.configured_urls,
+            url_overrides: options.url_overrides,
             gate: Mutex::new(gate),
             takes_fingerprint: AtomicBool::new(false),
             has_uncompared_command: AtomicBool::new(false),
             received: Mutex::default(),
             incoming_snapshot: AtomicU64::new(0),
-            attributes: DesiredAttributes::new(attributes, runtime.now()),
-            profile: Mutex::default(),
+            attributes: DesiredAttributes::new(options.attributes, runtime.now()),
+            profile: Mutex::new(options.profile),
             questions,
             answers: IncomingQuestions::default(),
             sequence: CachePadded::new(AtomicU64::new(sequence)),
@@ -285,7 +296,7 @@ impl NodeState {
             ended: Condvar::new(),
             end_waiters: Mutex::default(),
             runtime,
-        }
+        })
     }
 
     pub(crate) fn now(&self) -> Instant {
@@ -309,7 +320,9 @@ impl NodeState {
     /// may have no other thread.
     pub(crate) fn ask_node(&self, control: Control) {
         self.inbox.control(control);
-        if let Some(event_loop) = self.hosted_loop.get().and_then(Weak::upgrade) {
+        if let NodeKind::Hosted { event_loop, .. } = &self.kind
+            && let Some(event_loop) = event_loop.get().and_then(Weak::upgrade)
+        {
             event_loop.run_iteration();
         }
     }
@@ -400,7 +413,7 @@ impl NodeState {
     pub(crate) fn own_label(&self) -> String {
         // On a host, only the member's name identifies the group, and the cluster has no name for a new or a removed
         // member.
-        match self.attributes.get().0.filter(|_| self.is_hosted) {
+        match self.attributes.get().0.filter(|_| self.is_hosted()) {
             Some(own) => format!("{} ({})", own.name, Hex(self.id)),
             None => self.member_label(self.id),
         }
@@ -408,11 +421,11 @@ impl NodeState {
 
     /// The log level for events that deserve a warning on a single node, but are routine among a host's thousands.
     pub(crate) const fn warn_unless_hosted(&self) -> log::Level {
-        if self.is_hosted { log::Level::Info } else { log::Level::Warn }
+        if self.is_hosted() { log::Level::Info } else { log::Level::Warn }
     }
 
     pub(crate) fn publish_term_ends(&self, applier: &Applier) {
-        if self.is_hosted {
+        if self.is_hosted() {
             let term_ends = applier.term_ends().collect();
             self.publish(|published| published.term_ends = term_ends);
         }
@@ -433,7 +446,7 @@ impl NodeState {
         mut found: impl FnMut(&Published) -> Option<T>,
     ) -> Option<T> {
         let deadline = after(timeout);
-        if self.is_hosted && self.vitals().leader == 0 {
+        if self.is_hosted() && self.vitals().leader == 0 {
             self.runtime.wake(Work::Pass); // its owner may wait for a reason to run it (H26)
         }
 

@@ -27,7 +27,7 @@ impl ApplyJobs {
 
     /// Sends a job. A failure is ignored: the apply loop has then ended, and has reported why.
     pub(crate) fn send(&self, job: ApplyJob) {
-        let inline_loop = self.shared.shared_apply.get().filter(|_| is_short(&job));
+        let inline_loop = self.shared.shared_apply().filter(|_| is_short(&job));
         let Some(sender) = &self.sender else { return };
         let Ok(()) = sender.send(job) else { return };
 
@@ -38,7 +38,7 @@ impl ApplyJobs {
     }
 
     fn wake(&self) {
-        match self.shared.shared_apply.get() {
+        match self.shared.shared_apply() {
             Some(apply) => apply.wake(),
             None => self.shared.runtime.wake(Work::Apply),
         }

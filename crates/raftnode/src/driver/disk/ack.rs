@@ -92,6 +92,7 @@ mod tests {
     use crate::driver::disk::writer::WriteJob;
     use crate::driver::inbox::Urgency;
     use crate::driver::peers::handler::PeerHandler;
+    use crate::driver::state::NodeOptions;
 
     /// Records for each send whether a report waits in the node's inbox, and where the node's hello says its log ends.
     struct Spy(Arc<NodeState>, Mutex<Vec<(bool, u64)>>);
@@ -149,8 +150,10 @@ mod tests {
         let (mut log, snapshots) = (MemStore::new(), Arc::new(MemSnapshots::new()));
         let recovered = boot(&mut log, &*snapshots, &Boot::New { id, cluster }).expect("it boots");
         let (gate, observer) = (Gate::new(Levels::ZERO, Default::default()), Arc::new(NoObserver));
+        let options = NodeOptions::default();
         let shared =
-            NodeState::new(Config::new(), &recovered, snapshots, observer, gate, None, None);
+            NodeState::new(Config::new(), &recovered, snapshots, observer, gate, options, None)
+                .expect("no directory is marked");
         let shared = Arc::new(shared);
         let spy = Arc::new(Spy(Arc::clone(&shared), Mutex::default()));
         shared.transport.get_or_init(|| Arc::clone(&spy) as _);

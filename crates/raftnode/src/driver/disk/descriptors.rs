@@ -27,7 +27,9 @@ impl NodeState {
         for pauses in 0..MAX_PAUSES {
             let error = match work() {
                 Err(error)
-                    if lacks_descriptors(&error) && !self.is_hosted && !self.inbox.is_closed() =>
+                    if lacks_descriptors(&error)
+                        && !self.is_hosted()
+                        && !self.inbox.is_closed() =>
                 {
                     error
                 }

@@ -35,7 +35,7 @@ impl Reader {
     /// Submits a read, whose result is reported through the inbox. The core limits how many are in flight.
     pub(crate) fn submit(&mut self, fetch: Fetch) -> Result<(), LogError> {
         self.shared.counters.log_reads.add(1);
-        if self.shared.is_hosted {
+        if self.shared.is_hosted() {
             return self.spawn([fetch], None).map_err(start_error);
         }
 

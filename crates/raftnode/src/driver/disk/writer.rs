@@ -141,7 +141,7 @@ impl Reports {
 impl Writer {
     pub(crate) fn new(store: Box<dyn LogStore>, shared: Arc<NodeState>) -> Self {
         shared.log_bytes.store(store.size(), Ordering::Relaxed);
-        Self { store, is_alone: !shared.is_hosted, shared }
+        Self { store, is_alone: !shared.is_hosted(), shared }
     }
 
     fn stop_being_alone(&mut self) {
@@ -533,6 +533,8 @@ mod tests {
         use oarlock_wal::testing::{Event, Fault, Op, SimDisk};
         use oarlock_wire::levels::{Gate, Rises};
 
+        use crate::driver::state::NodeOptions;
+
         let disk = SimDisk::new();
         let options = crate::WalOptions::new("/data").vfs(Arc::new(disk.clone()));
         let mut log = options.segment_size(64 << 10).maintainer(false).create().expect("creates");
@@ -541,8 +543,10 @@ mod tests {
         let id = cluster.member_by_name("a").expect("listed").id;
         let recovered = boot(&mut log, &*snapshots, &Boot::New { id, cluster }).expect("boots");
         let (observer, gate) = (Arc::new(NoObserver), Gate::new(Levels::ZERO, Rises::default()));
+        let options = NodeOptions::default();
         let shared =
-            NodeState::new(Config::new(), &recovered, snapshots, observer, gate, None, None);
+            NodeState::new(Config::new(), &recovered, snapshots, observer, gate, options, None)
+                .expect("no directory is marked");
         let mut writer = Writer::new(Box::new(log), Arc::new(shared));
         disk.fail_nth(Op::Create, 1, Fault::Descriptors);
         for incarnation in (2..).take_while(|_| wal.stats().rolls < 3) {

@@ -81,7 +81,7 @@ impl<R> Running<R> {
 
 impl<R> Drop for Running<R> {
     fn drop(&mut self) {
-        if self.shared.is_hosted {
+        if self.shared.is_hosted() {
             // This may be the only thread that runs the node.
             self.shared.inbox.control(Control::Stop { transfer_until: None });
         } else {

@@ -105,7 +105,7 @@ impl Node {
     /// A state machine with its own data (O37) and a hosted node wait until the new member needs the snapshot.
     pub(super) fn prepare_snapshot_for(&mut self, added: u64) {
         let is_compacted = self.core.log_bounds().0 > 1;
-        let waits_for_request = self.shared.keeps_own_data || self.shared.is_hosted;
+        let waits_for_request = self.shared.keeps_own_data || self.shared.is_hosted();
         if self.core.vitals().role == Role::Leader && is_compacted && !waits_for_request {
             self.want_snapshot_for(added);
         }
@@ -124,7 +124,7 @@ impl Node {
     pub(super) fn compact_if_disk_full(&mut self) {
         let space_change = self.core.check_space();
         if let Some(is_full) = space_change
-            && !self.shared.is_hosted
+            && !self.shared.is_hosted()
         {
             self.space_changed(is_full);
         }

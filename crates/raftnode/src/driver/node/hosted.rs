@@ -1,7 +1,6 @@
 //! The event loop of a node without threads: single iterations, and a stop that never waits.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use oarlock_core::NodeEnd;
@@ -50,7 +49,7 @@ impl HostedLoop {
 
             node.update_budget();
             let is_asleep = node.sleep.is_asleep && !node.ending.is_due();
-            node.shared.is_asleep.store(is_asleep, Ordering::Relaxed);
+            node.shared.set_asleep(is_asleep);
             Ok(())
         });
 

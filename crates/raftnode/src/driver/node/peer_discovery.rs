@@ -21,7 +21,7 @@ impl Node {
     pub(super) fn discover_peers(&mut self, now: Instant) {
         let timeout = self.shared.config.election_timeout();
         let has_leader = self.core.vitals().leader != 0;
-        let is_off = timeout.is_zero() || self.shared.is_hosted; // a host knows where its peers are
+        let is_off = timeout.is_zero() || self.shared.is_hosted(); // a host knows where its peers are
         if is_off || !self.peer_discovery.is_due(has_leader, timeout, now) {
             return;
         }

@@ -26,7 +26,7 @@ impl Node {
     /// Tells the host this node's term and leader, and learns which peers are alive. Returns whether the node needs no
     /// ticks.
     pub(super) fn consult_runtime(&mut self) -> bool {
-        if !self.shared.is_hosted {
+        if !self.shared.is_hosted() {
             return false;
         }
 

@@ -485,6 +485,7 @@ mod tests {
     use oarlock_wire::levels::{Gate, Rises};
 
     use super::*;
+    use crate::driver::state::NodeOptions;
 
     /// The handler of a leader of three.
     fn handler() -> (PeerHandler, u64) {
@@ -495,8 +496,10 @@ mod tests {
         let recovered = boot(&mut log, &snapshots, &Boot::New { id, cluster }).expect("it boots");
         let (snapshots, observer) = (Arc::new(snapshots), Arc::new(NoObserver));
         let gate = Gate::new(Levels::ZERO, Rises::default());
+        let options = NodeOptions::default();
         let shared =
-            NodeState::new(Config::new(), &recovered, snapshots, observer, gate, None, None);
+            NodeState::new(Config::new(), &recovered, snapshots, observer, gate, options, None)
+                .expect("no directory is marked");
         (PeerHandler::new(Arc::new(shared), None), peer)
     }
 

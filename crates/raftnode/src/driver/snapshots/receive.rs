@@ -111,7 +111,7 @@ fn offer(shared: &NodeState, from: u64, message: &Message) -> Result<bool, Refus
 /// Pauses, and waits until everything committed is applied. Refuses the snapshot at `index` if that takes too long,
 /// or the node stops.
 fn wait_applied(shared: &NodeState, index: u64, deadline: Instant) -> Result<(), Refusal> {
-    if shared.is_hosted {
+    if shared.is_hosted() {
         return Err(Refusal::Busy); // a wait would hold up the snapshots of the host's other nodes
     }
 
@@ -187,7 +187,7 @@ fn store(
     }
 
     let mut sink = shared.snapshots.create(id)?;
-    if !shared.is_hosted {
+    if !shared.is_hosted() {
         sink.hurry(); // this log takes no entries meanwhile, but those of a host's other nodes do
     }
     let copied = io::copy(content, &mut sink)?;

@@ -62,7 +62,7 @@ impl NodeState {
     ) -> Histograms {
         let histograms = self.histograms.get_or_init(|| {
             let histograms = Histograms::new(labels).expect("the names and buckets are constants");
-            if !self.is_hosted {
+            if !self.is_hosted() {
                 self.start_probing(histograms.round_trips.clone());
             }
             histograms

@@ -35,7 +35,7 @@ const MAX_UNLISTED: usize = 16;
 
 /// The member that is checked, as of its start.
 #[derive(Debug)]
-pub(crate) struct MembershipCheck {
+pub(super) struct MembershipCheck {
     booted: RunningMember,
     commit: u64,
     /// The members to ask until the log lists this one.
@@ -62,7 +62,7 @@ struct Requests {
 
 impl NodeState {
     pub(crate) fn note_unlisted_fellow(&self) {
-        if let Some(check) = &self.membership_check {
+        if let Some(check) = self.membership_check() {
             check.has_unlisted_fellow.store(true, Ordering::Relaxed);
         }
     }
@@ -73,7 +73,7 @@ impl NodeState {
         self: &Arc<Self>,
         unlisted: Option<&PeerInfo>,
     ) -> io::Result<()> {
-        let Some(check) = &self.membership_check else { return Ok(()) };
+        let Some(check) = self.membership_check() else { return Ok(()) };
         let mut requests = check.requests.lock();
         requests.is_due = true;
         if let Some(peer) = unlisted {
@@ -86,7 +86,7 @@ impl NodeState {
         }
         let shared = Arc::clone(self);
         thread::Builder::new().name("oarlock-welcome".into()).spawn(move || {
-            if let Some(check) = &shared.membership_check {
+            if let Some(check) = shared.membership_check() {
                 check.run(&shared);
             }
         })?;
@@ -96,7 +96,7 @@ impl NodeState {
 }
 
 impl MembershipCheck {
-    pub(crate) fn new(recovered: &Recovered, dir: Option<PathBuf>) -> Result<Self, StartError> {
+    pub(super) fn new(recovered: &Recovered, dir: Option<PathBuf>) -> Result<Self, StartError> {
         if let Some(dir) = dir.as_deref().filter(|dir| markers::is_duplicate(dir)) {
             return Err(StartError::Duplicate { marker: markers::duplicate(dir) });
         }

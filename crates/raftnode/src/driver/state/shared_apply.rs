@@ -3,6 +3,7 @@
 use parking_lot::{Condvar, Mutex};
 
 use super::NodeState;
+use super::kind::NodeKind;
 
 /// Applies some batches. Returns `false` when the node has ended, or the state machine has failed.
 pub(crate) type ApplyTurn = Box<dyn FnMut() -> bool + Send>;
@@ -20,9 +21,12 @@ pub(crate) struct SharedApply {
 impl SharedApply {
     /// Runs the apply loop on this thread, and lets the node's loop run it too, until `turn` returns `false`.
     pub(crate) fn serve(shared: &NodeState, turn: ApplyTurn) {
+        let NodeKind::Threads { shared_apply, .. } = &shared.kind else {
+            unreachable!("a hosted node has no apply thread");
+        };
         let apply =
             Self { turn: Mutex::new(Some(turn)), is_due: Mutex::new(true), due: Condvar::new() };
-        let this = shared.shared_apply.get_or_init(|| Box::new(apply));
+        let this = shared_apply.get_or_init(|| Box::new(apply));
 
         loop {
             let mut is_due = this.is_due.lock();

@@ -51,7 +51,7 @@ impl NodeState {
         &self,
         restore: impl FnOnce() -> T + Send,
     ) -> io::Result<T> {
-        if self.is_hosted {
+        if self.is_hosted() {
             return Ok(restore());
         }
 
