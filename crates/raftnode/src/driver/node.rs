@@ -242,7 +242,8 @@ impl Node {
                 return Some(Busy::ApplyLag);
             }
             let unapplied_log = compaction.compactor.bytes_after(core.applied());
-            if backlog.is_far_behind(unapplied_log, settings) {
+            backlog.note_unapplied_log(unapplied_log, settings);
+            if backlog.is_far_behind() {
                 return Some(Busy::ApplyLag);
             }
         }

@@ -144,7 +144,7 @@ impl<'a> Search<'a> {
         if stored == again || self.findings.dropped.is_some() {
             return Some(());
         }
-        if self.is_lost(stored, again, &[]) {
+        if self.detect_loss(stored, again, &[]) {
             return Some(());
         }
 
@@ -157,7 +157,7 @@ impl<'a> Search<'a> {
             (Token::Map(len), Some(Token::Map(other))) => {
                 let mut stored = pairs(stored, len)?;
                 let again = pairs(again, other)?;
-                if self.do_keys_merge(whole, &stored, &again) {
+                if self.detect_merged_keys(whole, &stored, &again) {
                     self.note_dropped(self.outer_name());
                     stored = split_by_key(&stored, &again).0; // if that is declared, the other pairs may go
                 }
@@ -197,7 +197,7 @@ impl<'a> Search<'a> {
     ) -> Option<()> {
         let kind = token(&mut &*value)?;
         if let Token::Text(name) = token(&mut &*key)?
-            && !self.is_read((key, value), shapes, !added.is_empty())
+            && !self.detect_use((key, value), shapes, !added.is_empty())
         {
             if !kind.is_empty() {
                 self.note_dropped(name);
@@ -205,7 +205,7 @@ impl<'a> Search<'a> {
             return Some(());
         }
 
-        if added.iter().any(|(new_key, other)| self.is_lost(value, other, new_key)) {
+        if added.iter().any(|(new_key, other)| self.detect_loss(value, other, new_key)) {
             return Some(());
         }
 
@@ -229,10 +229,11 @@ impl<'a> Search<'a> {
         self.field.map_or(b"", name_of)
     }
 
-    /// Whether a map has come back shorter because several of its keys decode to one. `whole` are both maps.
+    /// Finds out by a trial whether a map has come back shorter because several of its keys decode to one. `whole` are
+    /// both maps.
     ///
     /// A map that the program filters is shorter too, and so is a struct that loses or combines fields.
-    fn do_keys_merge(
+    fn detect_merged_keys(
         &mut self,
         whole: [&'a [u8]; 2],
         stored: &[Pair<'a>],
@@ -270,9 +271,9 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Whether less has come back of a stored value, and decoding that makes no difference. `new_key` tells apart the
-    /// fields that may be an alias's.
-    fn is_lost(&mut self, stored: &'a [u8], again: &'a [u8], new_key: &'a [u8]) -> bool {
+    /// Notes the field as dropped if less has come back of its stored value, and decoding that makes no difference.
+    /// Returns whether any field was found dropped. `new_key` tells apart the fields that may be an alias's.
+    fn detect_loss(&mut self, stored: &'a [u8], again: &'a [u8], new_key: &'a [u8]) -> bool {
         let is_less = match (token(&mut &*stored), token(&mut &*again)) {
             (Some(Token::Array(len)), Some(Token::Array(other))) => other < len,
             (Some(Token::Other), Some(Token::Other)) => is_rounded(stored, again),
@@ -301,7 +302,13 @@ impl<'a> Search<'a> {
         )
     }
 
-    fn is_read(&mut self, (key, value): Pair<'a>, shapes: [u64; 2], has_new_field: bool) -> bool {
+    /// Finds out by a trial whether decoding reads a stored field, and notes if it does so through an alias.
+    fn detect_use(
+        &mut self,
+        (key, value): Pair<'a>,
+        shapes: [u64; 2],
+        has_new_field: bool,
+    ) -> bool {
         if let Some(is_read) = self.trials.get(&(key, shapes)) {
             return *is_read;
         }

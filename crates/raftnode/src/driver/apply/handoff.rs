@@ -390,7 +390,7 @@ impl<R: Send + 'static> Apply<'_, R> {
     /// its log again after a restart.
     #[must_use]
     pub fn is_awaited(&self, command: &Command) -> bool {
-        self.queue.waiters.is_awaited(command.id, 0, &mut Lookahead::default())
+        self.queue.waiters.look_up_caller(command.id, 0, &mut Lookahead::default())
     }
 
     /// The machine's level for the step that was pulled last: commands up to it may occur from here on, and the content

@@ -170,7 +170,7 @@ fn apply_commands<S: StateMachine>(
 
         let Some(command) = apply.queue.pull_command() else { continue };
         let following = apply.queue.rest().len();
-        let is_awaited = apply.queue.waiters.is_awaited(command.id, following, &mut lookahead);
+        let is_awaited = apply.queue.waiters.look_up_caller(command.id, following, &mut lookahead);
 
         match (machine.step(Step::Command(command), is_awaited)?, &mut *held) {
             (Some((command, output)), Some(answers)) => {

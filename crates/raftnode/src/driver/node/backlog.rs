@@ -87,12 +87,16 @@ impl Backlog {
         self.unsynced / 2 > settings.max_unsynced_bytes
     }
 
-    /// Whether a follower's log has too many bytes after the applied index. Below that limit, the follower writes
-    /// entries that it cannot apply yet, because the leader would keep resending them if they were dropped (B2).
-    pub(super) fn is_far_behind(&mut self, log_bytes: u64, settings: &Config) -> bool {
+    /// Records how many bytes a follower's log has after the applied index.
+    pub(super) fn note_unapplied_log(&mut self, log_bytes: u64, settings: &Config) {
         let most = settings.max_apply_backlog.saturating_mul(UNAPPLIED_LOG);
         let limit = if self.is_far_behind { most / 2 } else { most };
         self.is_far_behind = log_bytes > limit;
+    }
+
+    /// Whether a follower's log has too many bytes after the applied index. Below that limit, the follower writes
+    /// entries that it cannot apply yet, because the leader would keep resending them if they were dropped (B2).
+    pub(super) const fn is_far_behind(&self) -> bool {
         self.is_far_behind
     }
 

@@ -22,12 +22,19 @@ impl Sleep {
     }
 }
 
+/// Whether a node has to keep ticking.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Activity {
+    NeedsTicks,
+    MaySleep,
+}
+
 impl Node {
-    /// Tells the host this node's term and leader, and learns which peers are alive. Returns whether the node needs no
-    /// ticks.
-    pub(super) fn consult_runtime(&mut self) -> bool {
+    /// Tells the host this node's term and leader, passes on to the core which peers are alive, and starts a campaign
+    /// if the host asks for one.
+    pub(super) fn act_on_liveness(&mut self) -> Activity {
         if !self.shared.is_hosted() {
-            return false;
+            return Activity::NeedsTicks;
         }
 
         let vitals = self.core.vitals();
@@ -41,7 +48,9 @@ impl Node {
             has_callers: self.waiters.bytes() > 0 || !self.callers.reads.is_empty(),
             slow_until: self.disks.slow_until,
         };
-        let Some(liveness) = self.shared.runtime.liveness(&standing) else { return false };
+        let Some(liveness) = self.shared.runtime.liveness(&standing) else {
+            return Activity::NeedsTicks;
+        };
 
         self.sleep.told = Some((vitals.term, vitals.leader));
         self.early_election = None;
@@ -56,7 +65,8 @@ impl Node {
         self.flow.awaits_tick |= has_news;
 
         let must_wake = has_news && self.sleep.is_asleep;
-        self.core.is_idle(&liveness.silent) && self.is_idle() && !must_wake
+        let may_sleep = self.core.is_idle(&liveness.silent) && self.is_idle() && !must_wake;
+        if may_sleep { Activity::MaySleep } else { Activity::NeedsTicks }
     }
 
     /// Whether the driver has no work.
@@ -93,8 +103,8 @@ impl Node {
             return Ok(());
         }
 
-        let may_sleep = self.consult_runtime();
-        if may_sleep {
+        let activity = self.act_on_liveness();
+        if activity == Activity::MaySleep {
             return Ok(());
         }
 

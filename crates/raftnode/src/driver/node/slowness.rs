@@ -107,8 +107,9 @@ impl ApplyWatch {
         self.stalled
     }
 
-    /// Whether the loop has made no step for `timeout` although it has work, and this was not reported.
-    pub(super) fn stalls(
+    /// Records the loop's count of steps. Returns whether it has made none for `timeout` although it has work, and this
+    /// was not reported.
+    pub(super) fn detect_stall(
         &mut self,
         now: Instant,
         busy: bool,
@@ -157,11 +158,11 @@ mod tests {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
         let mut watch = ApplyWatch::new(start);
-        assert!(!watch.stalls(at(500), false, 0, TIMEOUT), "it has nothing to do");
-        assert!(!watch.stalls(at(590), true, 0, TIMEOUT), "it has just been given something");
-        assert!(watch.stalls(at(601), true, 0, TIMEOUT));
-        assert!(!watch.stalls(at(900), true, 0, TIMEOUT), "this is known");
-        assert!(!watch.stalls(at(901), true, 1, TIMEOUT), "it goes on");
-        assert!(watch.stalls(at(1002), true, 1, TIMEOUT), "and stops again");
+        assert!(!watch.detect_stall(at(500), false, 0, TIMEOUT), "it has nothing to do");
+        assert!(!watch.detect_stall(at(590), true, 0, TIMEOUT), "it has just been given something");
+        assert!(watch.detect_stall(at(601), true, 0, TIMEOUT));
+        assert!(!watch.detect_stall(at(900), true, 0, TIMEOUT), "this is known");
+        assert!(!watch.detect_stall(at(901), true, 1, TIMEOUT), "it goes on");
+        assert!(watch.detect_stall(at(1002), true, 1, TIMEOUT), "and stops again");
     }
 }

@@ -149,7 +149,7 @@ impl Node {
         let steps = self.shared.apply_steps.load(Ordering::Relaxed);
         let restores = self.backlog.is_restoring || self.shared.is_to_be_restored();
         let is_busy = self.backlog.unapplied() > 0 || restores;
-        let is_new_stall = self.apply_watch.stalls(now, is_busy, steps, timeout);
+        let is_new_stall = self.apply_watch.detect_stall(now, is_busy, steps, timeout);
         if is_new_stall {
             if restores {
                 self.shared.report_long_restore(timeout);

@@ -6,6 +6,7 @@ use oarlock_core::{NodeEnd, ProposeError, ReadError, Role, Unknown};
 use oarlock_membership::quorum;
 
 use super::Node;
+use super::sleep::Activity;
 use crate::driver::state::questions::DEADLINE_GRAIN;
 
 /// How long a starting node waits for a majority to connect before it gives up on an early election; as in etcd.
@@ -126,8 +127,8 @@ impl Node {
             self.out.heartbeats.reset();
         }
         for _ in 0..ticks {
-            let may_sleep = self.consult_runtime();
-            if may_sleep {
+            let activity = self.act_on_liveness();
+            if activity == Activity::MaySleep {
                 self.fall_asleep();
                 break;
             }

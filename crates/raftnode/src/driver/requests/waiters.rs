@@ -287,12 +287,12 @@ impl<R> Waiters<R> {
         None
     }
 
-    /// Whether a caller still wants the result of a proposal. If its [`Pending`](crate::Pending) was dropped, this
-    /// removes the waiter, which frees its share of the limit.
+    /// Returns whether a caller still wants the result of a proposal. If its [`Pending`](crate::Pending) was dropped,
+    /// this removes the waiter, which frees its share of the limit.
     ///
     /// As many as `following` more proposals may be asked for next. They are looked up now, and noted in `lookahead`.
     #[inline]
-    pub(crate) fn is_awaited(
+    pub(crate) fn look_up_caller(
         &self,
         id: ProposalId,
         following: usize,
@@ -521,7 +521,7 @@ mod tests {
     #[test]
     fn only_who_waits_here_and_has_not_given_up_is_awaited() {
         let waiters: Waiters<()> = waiters();
-        let is_awaited = |id| waiters.is_awaited(id, 0, &mut Lookahead::default());
+        let is_awaited = |id| waiters.look_up_caller(id, 0, &mut Lookahead::default());
         assert!(!is_awaited(ID), "nobody registered");
         let (resolver, answer) = pending();
         waiters.register(ID, Instant::now(), (1, MAX_BYTES), Waiter::Apply(resolver));
@@ -545,11 +545,15 @@ mod tests {
         }
         for sequence in 0..300 {
             let id = ProposalId { sequence, ..ID };
-            assert_eq!(waiters.is_awaited(id, 300, &mut lookahead), waits(sequence), "{sequence}");
+            assert_eq!(
+                waiters.look_up_caller(id, 300, &mut lookahead),
+                waits(sequence),
+                "{sequence}"
+            );
         }
         let last = ProposalId { sequence: 299, ..ID };
-        assert!(!waiters.is_awaited(ProposalId { origin: 2, ..last }, 0, &mut lookahead));
-        assert!(!waiters.is_awaited(ProposalId { incarnation: 2, ..last }, 0, &mut lookahead));
+        assert!(!waiters.look_up_caller(ProposalId { origin: 2, ..last }, 0, &mut lookahead));
+        assert!(!waiters.look_up_caller(ProposalId { incarnation: 2, ..last }, 0, &mut lookahead));
         assert_eq!(waiters.len(), answers.len());
     }
 
