@@ -320,7 +320,7 @@ impl Inbox {
         std::mem::swap(&mut queues.control, control);
         std::mem::swap(&mut queues.data, data);
         queues.held.move_before(data);
-        let is_more_left = if self.takes_turns { queues.keep_beyond_turn(data) } else { false };
+        let is_more_left = self.takes_turns && queues.keep_beyond_turn(data);
         self.arrived_if(is_more_left, queues);
 
         bursts.taken(data.iter().map(Data::callers).sum());

@@ -12,8 +12,71 @@ use crate::driver::state::histograms::Histograms;
 
 const VALID: &str = "the names of metrics and labels are constants";
 
-/// A counter with a series for each peer: its name, its help text, the label for the peer's id, and its value.
-type PeerCounter = (&'static str, &'static str, &'static str, fn(&PeerStats) -> u64);
+/// A counter with a series for each peer.
+struct PeerCounter {
+    name: &'static str,
+    help: &'static str,
+    /// The label that holds the peer's id.
+    label: &'static str,
+    count: fn(&PeerStats) -> u64,
+}
+
+const PEER_COUNTERS: [PeerCounter; 9] = [
+    PeerCounter {
+        name: "etcd_network_peer_sent_bytes_total",
+        help: "Bytes sent to peers.",
+        label: "To",
+        count: |peer| peer.sent_bytes,
+    },
+    PeerCounter {
+        name: "etcd_network_peer_received_bytes_total",
+        help: "Bytes received from peers.",
+        label: "From",
+        count: |peer| peer.received_bytes,
+    },
+    PeerCounter {
+        name: "etcd_network_peer_sent_failures_total",
+        help: "Messages dropped.",
+        label: "To",
+        count: |peer| peer.dropped,
+    },
+    PeerCounter {
+        name: "oarlock_network_peer_refused_total",
+        help: "Times that a peer refused this member; the node's status says why.",
+        label: "By",
+        count: |peer| peer.refused_us.values().sum(),
+    },
+    PeerCounter {
+        name: "oarlock_network_peer_too_large_total",
+        help: "Messages that a peer's frames, or ours, cannot hold: give all members the same limits.",
+        label: "To",
+        count: |peer| peer.too_large,
+    },
+    PeerCounter {
+        name: "etcd_network_snapshot_send_success",
+        help: "Snapshots that peers accepted.",
+        label: "To",
+        count: |peer| peer.snapshots_sent,
+    },
+    PeerCounter {
+        name: "etcd_network_snapshot_send_failures",
+        help: "Snapshots that did not arrive.",
+        label: "To",
+        count: |peer| peer.snapshots_failed,
+    },
+    PeerCounter {
+        name: "etcd_network_snapshot_receive_success",
+        help: "Snapshots accepted.",
+        label: "From",
+        count: |peer| peer.snapshots_received,
+    },
+    PeerCounter {
+        name: "etcd_network_snapshot_receive_failures",
+        help: "Snapshots refused, or not completed.",
+        label: "From",
+        count: |peer| peer.snapshots_refused,
+    },
+];
 
 /// The values of a node at one time.
 #[derive(Default)]
@@ -178,7 +241,10 @@ impl<'a> Page<'a> {
 
     /// Adds the metrics of a transport.
     pub fn network(&mut self, stats: &oarlock_transport::Stats) {
-        self.peer_counters(stats);
+        for PeerCounter { name, help, label, count } in PEER_COUNTERS {
+            let counts = stats.peers.iter().map(|(id, peer)| (hex(*id), count(peer)));
+            self.counters(name, help, [label], counts);
+        }
 
         self.gauges(
             "etcd_network_snapshot_send_inflights_total",
@@ -199,61 +265,6 @@ impl<'a> Page<'a> {
         ] {
             let counts = counts.iter().map(|(kind, count)| ([(*kind).to_owned()], *count));
             self.counters(&format!("oarlock_network_{name}_total"), help, [label], counts);
-        }
-    }
-
-    fn peer_counters(&mut self, stats: &oarlock_transport::Stats) {
-        let counters: [PeerCounter; _] = [
-            ("etcd_network_peer_sent_bytes_total", "Bytes sent to peers.", "To", |peer| {
-                peer.sent_bytes
-            }),
-            (
-                "etcd_network_peer_received_bytes_total",
-                "Bytes received from peers.",
-                "From",
-                |peer| peer.received_bytes,
-            ),
-            ("etcd_network_peer_sent_failures_total", "Messages dropped.", "To", |peer| {
-                peer.dropped
-            }),
-            (
-                "oarlock_network_peer_refused_total",
-                "Times that a peer refused this member; the node's status says why.",
-                "By",
-                |peer| peer.refused_us.values().sum(),
-            ),
-            (
-                "oarlock_network_peer_too_large_total",
-                "Messages that a peer's frames, or ours, cannot hold: give all members the same limits.",
-                "To",
-                |peer| peer.too_large,
-            ),
-            (
-                "etcd_network_snapshot_send_success",
-                "Snapshots that peers accepted.",
-                "To",
-                |peer| peer.snapshots_sent,
-            ),
-            (
-                "etcd_network_snapshot_send_failures",
-                "Snapshots that did not arrive.",
-                "To",
-                |peer| peer.snapshots_failed,
-            ),
-            ("etcd_network_snapshot_receive_success", "Snapshots accepted.", "From", |peer| {
-                peer.snapshots_received
-            }),
-            (
-                "etcd_network_snapshot_receive_failures",
-                "Snapshots refused, or not completed.",
-                "From",
-                |peer| peer.snapshots_refused,
-            ),
-        ];
-
-        for (name, help, label, count) in counters {
-            let counts = stats.peers.iter().map(|(id, peer)| (hex(*id), count(peer)));
-            self.counters(name, help, [label], counts);
         }
     }
 
