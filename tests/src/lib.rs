@@ -38,25 +38,20 @@ pub use cluster::{Cluster, Member};
 mod crash;
 pub use crash::{CrashOptions, CrashReport, crash_loop, short_crash_loop};
 
-mod disks;
-pub use disks::power_cuts;
-
-mod docker;
-pub use docker::docker;
+mod drivers;
+pub use drivers::{
+    Connections, PatroniPrograms, ProcedureOptions, SoakOptions, docker, kubernetes, patroni,
+    power_cuts, procedures, prometheus, soak,
+};
 
 mod failure;
 pub use failure::{Failure, Outcome};
-
-mod foreign;
 
 mod golden;
 pub use golden::unpack;
 
 mod http;
 pub use http::{HttpAnswer, http_get};
-
-mod kubernetes;
-pub use kubernetes::kubernetes;
 
 mod ledger;
 pub use ledger::Ledger;
@@ -67,21 +62,12 @@ pub use locks::{Hold, LockUsers};
 mod partition;
 pub use partition::Network;
 
-mod patroni;
-pub use patroni::{Connections, PatroniPrograms, patroni};
-
 mod pb;
 
 pub use oarlock_ports::{free_port, require_addresses, require_proc, require_that, seeds, skip};
 
-mod procedures;
-pub use procedures::{ProcedureOptions, procedures};
-
 mod process;
 pub use process::Process;
-
-mod prometheus;
-pub use prometheus::prometheus;
 
 mod requests;
 pub use requests::{RandomRequest, random_request};
@@ -99,9 +85,6 @@ pub use server::{Accepts, ClientTls, Flags, PeerTls, failpoint_binary, server_bi
 
 mod sharers;
 pub use sharers::Sharers;
-
-mod soak;
-pub use soak::{SoakOptions, soak};
 
 mod upgrade;
 pub use upgrade::{

@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn every_difference_is_documented_with_its_reason() {
-        let page = include_str!("../../../docs/operate/etcd-api.md");
+        let page = include_str!("../../../../docs/operate/etcd-api.md");
         let (_, rest) = page.split_once("\n## Differences from etcd\n").expect("the heading");
         let section = rest.split("\n## ").next().unwrap_or(rest);
         for Difference { row, .. } in &DIFFERENCES {

@@ -4,9 +4,10 @@
 use super::STEP_TIMEOUT;
 use super::api::Api;
 use crate::certificates::ClientFiles;
+use crate::drivers::foreign;
 use crate::failure::ensure;
 use crate::wait::retry;
-use crate::{Cluster, Outcome, Process, foreign, free_port};
+use crate::{Cluster, Outcome, Process, free_port};
 use oarlock_transport::tls::{Authority, Request};
 use serde_json::json;
 use std::fs;

@@ -1,10 +1,11 @@
 //! A Prometheus on 127.0.0.1 with the shipped rules, in which every duration is divided by [`SPEED`].
 
 use super::STEP_TIMEOUT;
+use crate::drivers::foreign;
 use crate::failure::ensure;
 use crate::http::HttpClient;
 use crate::wait::retry;
-use crate::{Cluster, HttpAnswer, Member, Outcome, Process, foreign, free_port};
+use crate::{Cluster, HttpAnswer, Member, Outcome, Process, free_port};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,7 +15,8 @@ use std::path::Path;
 pub(super) const SPEED: u64 = 30;
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/deploy/prometheus-rules.yml");
-const RULE_TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/prometheus/rule-tests.yml");
+const RULE_TESTS: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/src/drivers/prometheus/rule-tests.yml");
 
 /// The file that lists the members. Prometheus notices its changes.
 const TARGETS: &str = "targets.json";

@@ -2,9 +2,10 @@
 
 use super::STEP_TIMEOUT;
 use crate::certificates::ClientFiles;
+use crate::drivers::foreign;
 use crate::failure::ensure;
 use crate::wait::retry;
-use crate::{Cluster, ListedMember, Member, Outcome, foreign};
+use crate::{Cluster, ListedMember, Member, Outcome};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

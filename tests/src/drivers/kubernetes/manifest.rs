@@ -7,8 +7,8 @@ use crate::wait::retry;
 use crate::{Failure, Outcome};
 use serde_json::json;
 
-const MANIFEST: &str = include_str!("../../../docs/deploy/kubernetes.yaml");
-const VOLUME_POD: &str = include_str!("../../../docs/deploy/volume-pod.yaml");
+const MANIFEST: &str = include_str!("../../../../docs/deploy/kubernetes.yaml");
+const VOLUME_POD: &str = include_str!("../../../../docs/deploy/volume-pod.yaml");
 
 const PODS: &str = "/api/v1/namespaces/deploy/pods";
 const BUDGETS: &str = "/apis/policy/v1/namespaces/deploy/poddisruptionbudgets";

@@ -4,9 +4,10 @@
 //! file system. So a copy of the image is what a power cut would leave of a disk without a write cache.
 
 use crate::cluster::Cluster;
+use crate::drivers::foreign;
 use crate::failure::ensure;
 use crate::wait::retry;
-use crate::{CrashOptions, CrashReport, Failure, Outcome, Scratch, crash, foreign, server_binary};
+use crate::{CrashOptions, CrashReport, Failure, Outcome, Scratch, crash, server_binary};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,9 +1,10 @@
 //! The faults of a follower's disk: it hangs, goes back to an older copy, or is full.
 
 use super::{AlertTest, STEP_TIMEOUT};
+use crate::drivers::foreign;
 use crate::failure::ensure;
 use crate::wait::retry;
-use crate::{Outcome, failpoint_binary, foreign, server_binary};
+use crate::{Outcome, failpoint_binary, server_binary};
 use std::ffi::OsStr;
 use std::fs;
 

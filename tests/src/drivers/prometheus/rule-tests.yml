@@ -1,5 +1,5 @@
 # For `promtool test rules`.
-rule_files: [../../../docs/deploy/prometheus-rules.yml]
+rule_files: [../../../../docs/deploy/prometheus-rules.yml]
 evaluation_interval: 2m
 tests:
   # The targets vanish for 30 hours, beside another job with "etcd" in its name.

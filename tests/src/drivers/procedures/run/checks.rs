@@ -1,13 +1,13 @@
 //! Writes and reads through the members, and records the harm that their answers show.
 
 use super::{LONG_BOUND, PAUSE, Run, STEP_BOUND};
+use crate::drivers::procedures::action::{name, names};
+use crate::drivers::procedures::differences::Fact;
+use crate::drivers::procedures::directory::{Event, Origin, View};
+use crate::drivers::procedures::end::End;
+use crate::drivers::procedures::harm::{Cause, Harm, Scene};
+use crate::drivers::procedures::machine::{Machine, Site, System};
 use crate::failure::ensure;
-use crate::procedures::action::{name, names};
-use crate::procedures::differences::Fact;
-use crate::procedures::directory::{Event, Origin, View};
-use crate::procedures::end::End;
-use crate::procedures::harm::{Cause, Harm, Scene};
-use crate::procedures::machine::{Machine, Site, System};
 use crate::{Client, Failure, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;

@@ -14,7 +14,7 @@
 mod database;
 
 use crate::certificates::ClientFiles;
-use crate::foreign::find;
+use crate::drivers::foreign::find;
 use crate::{
     Administrator, Cluster, Credentials, Failure, KeyRange, Member, Outcome, Scratch, Version,
     eventually,

@@ -2,7 +2,8 @@
 
 use super::{LOCK_TTL_SECONDS, LOOP_WAIT_SECONDS, PatroniPrograms, STEP_TIMEOUT};
 use crate::certificates::{ClientFiles, secure};
-use crate::{Cluster, Failure, Outcome, Process, eventually, foreign, free_port, http_get};
+use crate::drivers::foreign;
+use crate::{Cluster, Failure, Outcome, Process, eventually, free_port, http_get};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
