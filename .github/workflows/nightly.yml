@@ -25,8 +25,8 @@ jobs:
       - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
-      # The seed of the day is printed; `cargo xtask crash --seed S` repeats the choices it makes.
-      - run: cargo xtask crash --members ${{ matrix.members }} --rounds ${{ matrix.rounds }} --seed "$(date +%Y%m%d)"
+      # The seed of the day is printed; `cargo xtask prove crashes --seed S` repeats the choices it makes.
+      - run: cargo xtask prove crashes --members ${{ matrix.members }} --rounds ${{ matrix.rounds }} --seed "$(date +%Y%m%d)"
       - if: failure()
         uses: actions/upload-artifact@v6
         with:
@@ -73,7 +73,9 @@ jobs:
           sudo apt-get install --yes e2fsprogs xfsprogs btrfs-progs
           sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask prove disks
           sudo chown --recursive "$USER" target "$HOME/.cargo" # for the step that saves the cache
-      - if: matrix.part != 'disks'
+      - if: matrix.part == 'planted' || matrix.part == 'upgrade'
+        run: cargo xtask ${{ matrix.part }}
+      - if: matrix.part != 'disks' && matrix.part != 'planted' && matrix.part != 'upgrade'
         run: cargo xtask prove ${{ matrix.part }}
 
   benchmarks:

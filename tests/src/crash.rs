@@ -69,7 +69,7 @@ impl CrashReport {
 pub fn short_crash_loop(scratch: &Scratch, members: usize, rounds: u32) -> Outcome {
     let seed = fastrand::u64(..);
     let again = format!(
-        "cargo xtask crash --members {members} --rounds {rounds} --writers 8 --seed {seed}"
+        "cargo xtask prove crashes --members {members} --rounds {rounds} --writers 8 --seed {seed}"
     );
     let options = CrashOptions { server: server_binary()?, rounds, members, writers: 8, seed };
     let report = crash_loop(scratch.path(), &options, &mut |line| eprintln!("{line}"))

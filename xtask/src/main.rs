@@ -52,18 +52,27 @@ usage: cargo xtask <task>
   test NAME          the tests of one crate or example project, such as `wal` or `sql`, with all their seeds
   test MODULE::      the tests of the workspace whose names contain this text, such as `deploy::`
   prove matrix       single features, raft-rs's prost codec, rustdoc, the generators and the example projects
-  prove [part ...]   what takes longer: matrix planted features long schedules mistakes hosts states crashes upgrade
-                     disks programs requests soak etcd backups procedures patroni docker kubernetes prometheus delays
-  prove delays [--rounds N] [--seed S] [-- FILTER ...]
-                     the tests with threads, or those that a filter names, while their threads are delayed at random
-  crash [options]    kill -9 a real server under load, count what was lost
+  prove [part ...]   what takes longer: matrix features long delays schedules mistakes hosts states crashes disks
+                     programs requests soak etcd backups procedures patroni docker kubernetes prometheus
+                     without a part: all of them, and the tasks `planted` and `upgrade`
+  prove PART OPTIONS one run of a part, as its options say:
+    crashes          kill -9 a real server under load, count what was lost
                      --rounds N   --members 1|3   --writers N   --seed S
+    states           the log after every crash there can be and with every damage, on a simulated disk
+                     --states N   --stride N   --seed S   --replay STATE
+    delays           the tests with threads, or those that a filter names, while their threads are delayed at random
+                     --rounds N   --seed S   -- FILTER ...
+    disks            power cuts on a real file system; needs root
+                     ext4|xfs|btrfs ROUNDS [SEED]
+    soak             a search for leaks in three members
+                     LEASES ROUNDS [--control]
+    procedures       sequences of an operator's actions, judged by etcd
+                     --seed FIRST   --count SEQUENCES   --jobs AT-ONCE   --compare-every SEEDS
+    patroni          failovers of PostgreSQL
+                     [--without-tls] [EARLIER-BINARY]
   upgrade [--from COMMIT] [--seed N]
                      three servers, hosts and members of a service from each release, or from COMMIT, to this version,
                      one by one under load; builds the old ones below target/
-  crash-states [options]
-                     the log after every crash there can be and with every damage, on a simulated disk
-                     --states N   --stride N   --seed S   --replay STATE
   planted [crate ...] [bug ...] | --shipped
                      deliberate bugs: each must be caught by its named test. --shipped: those that others shipped,
                      each within its time
@@ -82,37 +91,41 @@ usage: cargo xtask <task>
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let rest = args.get(1..).unwrap_or_default();
-    let outcome = match args.first().map(String::as_str) {
-        Some("lint") => lint::run(rest),
-        Some("test") => test::run(rest),
-        Some("crash") => crash::run(rest),
-        Some("upgrade") => upgrade::run(rest),
-        Some("crash-states") => states::run(rest),
-        Some("sim") => sim::run(rest),
-        Some("fuzz") => fuzz::run(rest),
-        Some("planted") => planted::run(rest),
-        Some("prove") => prove::run(rest),
-        Some("bench") => bench::run(rest),
-        Some("release") => release::run(rest),
-        Some("semver") => semver::run(rest),
-        #[cfg(feature = "api")]
-        Some("api") => api::run(rest),
-        #[cfg(not(feature = "api"))]
-        Some("api") => with_feature("api", rest),
-        Some("codegen") => codegen(rest),
-        Some("help" | "--help" | "-h") => {
-            println!("{USAGE}");
-            Ok(())
-        }
-        _ => Err(USAGE.to_owned()),
-    };
-    match outcome {
+    match run(&args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
             eprintln!("{message}");
             ExitCode::FAILURE
         }
+    }
+}
+
+fn run(args: &[String]) -> Result<(), String> {
+    let (task, rest) = args.split_first().ok_or(USAGE)?;
+    match task.as_str() {
+        "lint" => lint::run(rest),
+        "test" => test::run(rest),
+        "prove" => prove::run(rest),
+        "upgrade" => upgrade::run(rest),
+        "planted" => planted::run(rest),
+        "sim" => sim::run(rest),
+        "fuzz" => fuzz::run(rest),
+        "bench" => bench::run(rest),
+        "release" => release::run(rest),
+        "semver" => semver::run(rest),
+        #[cfg(feature = "api")]
+        "api" => api::run(rest),
+        #[cfg(not(feature = "api"))]
+        "api" => with_feature("api", rest),
+        "codegen" => codegen(rest),
+        "help" | "--help" | "-h" => {
+            println!("{USAGE}");
+            Ok(())
+        }
+        // Scripts may use these names of `prove crashes` and `prove states`, which the help does not list.
+        "crash" => crash::run(rest),
+        "crash-states" => states::run(rest),
+        _ => Err(USAGE.to_owned()),
     }
 }
 
@@ -136,4 +149,27 @@ fn codegen(args: &[String]) -> Result<(), String> {
 fn with_feature(task: &str, args: &[String]) -> Result<(), String> {
     let base = ["run", "--quiet", "--package", "xtask", "--features", task, "--", task];
     sh::run(sh::cargo(&sh::root()).args(base).args(args))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A task refuses an unknown option before it builds anything, and its refusal shows which task was reached.
+    #[test]
+    fn an_unlisted_name_passes_its_options_to_the_task_of_the_listed_name() {
+        let names = [
+            ("crash", "prove crashes", "usage: cargo xtask prove crashes "),
+            ("crash-states", "prove states", "usage: cargo xtask prove states "),
+            ("prove upgrade", "upgrade", "usage: cargo xtask upgrade "),
+            ("prove planted", "planted", "--unknown is neither a bug nor a crate"),
+        ];
+        for (unlisted, listed, expected) in names {
+            for name in [unlisted, listed] {
+                let words = name.split(' ').chain(["--unknown", "1"]);
+                let refusal = run(&words.map(str::to_owned).collect::<Vec<_>>()).expect_err(name);
+                assert!(refusal.starts_with(expected), "{name}: {refusal}");
+            }
+        }
+    }
 }

@@ -1,5 +1,7 @@
 //! `cargo xtask prove [part ...]`: the tests that take too long for `cargo xtask test`. Run them after a change to code
 //! that keeps a promise. CI runs `matrix` for every change, and the others every night.
+//!
+//! `cargo xtask prove PART OPTIONS` makes one chosen run of a part, for example to repeat a failure.
 
 mod delays;
 
@@ -71,30 +73,76 @@ const ROUNDS: [(&str, &str); 2] = [("1", "60"), ("3", "30")];
 /// Rounds of power cuts on each file system.
 const POWER_CUTS: &str = "20";
 
+/// The file systems on which the power is cut.
+const FILE_SYSTEMS: [&str; 3] = ["ext4", "xfs", "btrfs"];
+
+/// Cargo's arguments that run the tests' binary `prove`.
+const DRIVERS: [&str; 7] = ["run", "--quiet", "--package", "oarlock-tests", "--bin", "prove", "--"];
+
 pub(crate) fn run(args: &[String]) -> Result<(), String> {
     if let [part, options @ ..] = args
-        && part == "delays"
-        && options.first().is_some_and(|option| option.starts_with('-'))
+        && is_part(part)
+        && options.first().is_some_and(|first| !is_part(first))
     {
-        let (root, options) = (sh::root(), delays::Options::parse(options)?);
-        let mut steps = Steps::new(&root);
-        delays::run(&root, &mut steps, &options);
-        return steps.conclude();
+        return run_with_options(part, options);
     }
-    if let Some(arg) = args.iter().find(|arg| !PARTS.iter().any(|(name, _)| name == arg)) {
-        let names: Vec<_> = PARTS.iter().map(|(name, _)| *name).collect();
-        return Err(format!(
-            "{arg} is not a part of `cargo xtask prove`; there are: {}",
-            names.join(" ")
-        ));
+
+    let parts = select(args)?;
+    in_steps(|root, steps| {
+        for (_, part) in parts {
+            part(root, steps);
+        }
+    })
+}
+
+fn is_part(word: &str) -> bool {
+    PARTS.iter().any(|(name, _)| *name == word)
+}
+
+/// The parts that `args` name, in the order of [`PARTS`]; all of them if there are no `args`.
+fn select(args: &[String]) -> Result<Vec<&'static Part>, String> {
+    if let Some(unknown) = args.iter().find(|arg| !is_part(arg)) {
+        return Err(not_a_part(unknown));
     }
+    let is_named = |name: &str| args.iter().any(|arg| arg == name);
+    Ok(PARTS.iter().filter(|(name, _)| args.is_empty() || is_named(name)).collect())
+}
+
+fn not_a_part(word: &str) -> String {
+    let names: Vec<_> = PARTS.iter().map(|(name, _)| *name).collect();
+    format!("{word} is not a part of `cargo xtask prove`; there are: {}", names.join(" "))
+}
+
+/// Makes the one run of `part` that `options` describe, instead of its usual runs. There is at least one option.
+fn run_with_options(part: &str, options: &[String]) -> Result<(), String> {
+    let words: Vec<&str> = options.iter().map(String::as_str).collect();
+    match part {
+        "planted" => planted::run(options),
+        "states" => states::run(options),
+        "crashes" => crash::run(options),
+        "upgrade" => upgrade::run(options),
+        "delays" => {
+            let options = delays::Options::parse(options)?;
+            in_steps(|root, steps| delays::run(root, steps, &options))
+        }
+        "disks" => match &words[..] {
+            [file_system, numbers @ ..] if FILE_SYSTEMS.contains(file_system) => {
+                in_steps(|root, steps| power_cuts_on(root, steps, file_system, numbers))
+            }
+            _ => Err("usage: cargo xtask prove disks ext4|xfs|btrfs ROUNDS [SEED]".to_owned()),
+        },
+        "soak" => in_steps(|root, steps| soak(root, steps, &[("soak", &words)])),
+        "procedures" => in_steps(|root, steps| procedures_beside_etcd(root, steps, &words)),
+        "patroni" => in_steps(|root, steps| patroni(root, steps, &words)),
+        _ => Err(format!("{part} takes no options, and {}", not_a_part(words[0]))),
+    }
+}
+
+/// Lets `work` run its steps in the workspace, and prints their summary.
+fn in_steps(work: impl FnOnce(&Path, &mut Steps)) -> Result<(), String> {
     let root = sh::root();
     let mut steps = Steps::new(&root);
-    for (_, part) in
-        PARTS.iter().filter(|(name, _)| args.is_empty() || args.iter().any(|arg| arg == name))
-    {
-        part(&root, &mut steps);
-    }
+    work(&root, &mut steps);
     steps.conclude()
 }
 
@@ -173,12 +221,17 @@ fn random_requests(root: &Path, steps: &mut Steps) {
 }
 
 fn leaks(root: &Path, steps: &mut Steps) {
+    let control = [&SOAK[..], &["--control"]].concat();
+    soak(root, steps, &[("soak", &SOAK), ("soak, a control that leaks", &control)]);
+}
+
+/// Each of the `runs` has the name of its step, and its options.
+fn soak(root: &Path, steps: &mut Steps, runs: &[(&str, &[&str])]) {
     if !cfg!(target_env = "gnu") || !Path::new("/proc/self/status").exists() {
         return steps.skip("Linux with glibc", "soak");
     }
-    let tool = ["run", "--quiet", "--package", "oarlock-tests", "--bin", "prove", "--", "soak"];
-    for (name, control) in [("soak", None), ("soak, a control that leaks", Some("--control"))] {
-        steps.count(name, || sh::run(sh::cargo(root).args(tool).args(SOAK).args(control)));
+    for (name, options) in runs {
+        steps.count(name, || sh::run(sh::cargo(root).args(DRIVERS).arg("soak").args(*options)));
     }
 }
 
@@ -208,15 +261,24 @@ fn backups_of_etcd(root: &Path, steps: &mut Steps) {
 
 /// Sequences of an operator's actions on etcd and on Oarlock, and 50 rounds in which a member repairs itself.
 fn operators_procedures(root: &Path, steps: &mut Steps) {
-    let programs = ["etcd", "etcdctl", "etcdutl"];
-    with_programs(root, steps, "procedures beside etcd", "procedures", &programs);
+    procedures_beside_etcd(root, steps, &[]);
     let mut command = sh::cargo(root);
     command.args(["test", "-p", "oarlock-tests", "--test", "cluster", "--", "repair::"]);
     steps.run("members repair themselves", command.arg("--nocapture").env("OARLOCK_LONG", "1"));
 }
 
+fn procedures_beside_etcd(root: &Path, steps: &mut Steps, options: &[&str]) {
+    let args = [&["procedures"], options].concat();
+    with_programs(root, steps, "procedures beside etcd", &args, &["etcd", "etcdctl", "etcdutl"]);
+}
+
 fn databases_under_patroni(root: &Path, steps: &mut Steps) {
-    with_programs(root, steps, "databases under Patroni", "patroni", &["patroni"]);
+    patroni(root, steps, &[]);
+}
+
+fn patroni(root: &Path, steps: &mut Steps, options: &[&str]) {
+    let args = [&["patroni"], options].concat();
+    with_programs(root, steps, "databases under Patroni", &args, &["patroni"]);
 }
 
 fn containers(root: &Path, steps: &mut Steps) {
@@ -227,27 +289,26 @@ fn containers(root: &Path, steps: &mut Steps) {
     } else if !works(&["compose", "version"]) {
         steps.skip("docker compose", NAME);
     } else {
-        with_programs(root, steps, NAME, "docker", &["etcdctl"]);
+        with_programs(root, steps, NAME, &["docker"], &["etcdctl"]);
     }
 }
 
 fn control_plane(root: &Path, steps: &mut Steps) {
     let programs = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
-    with_programs(root, steps, "a control plane of Kubernetes", "kubernetes", &programs);
+    with_programs(root, steps, "a control plane of Kubernetes", &["kubernetes"], &programs);
 }
 
 fn alert_rules(root: &Path, steps: &mut Steps) {
     let programs = ["prometheus", "promtool"];
-    with_programs(root, steps, "alert rules in Prometheus", "prometheus", &programs);
+    with_programs(root, steps, "alert rules in Prometheus", &["prometheus"], &programs);
 }
 
-/// Runs a part of the tests' binary `prove` as the step `name`, or skips it unless all `programs` are on the `PATH`.
-fn with_programs(root: &Path, steps: &mut Steps, name: &str, part: &str, programs: &[&str]) {
+/// Runs the tests' binary `prove` with `args` as the step `name`, or skips it unless all `programs` are on the `PATH`.
+fn with_programs(root: &Path, steps: &mut Steps, name: &str, args: &[&str], programs: &[&str]) {
     if let Some(missing) = programs.iter().find(|program| sh::find(program).is_none()) {
         return steps.skip(missing, name);
     }
-    let tool = ["run", "--quiet", "--package", "oarlock-tests", "--bin", "prove", "--", part];
-    steps.count(name, || sh::run(sh::cargo(root).args(tool)));
+    steps.count(name, || sh::run(sh::cargo(root).args(DRIVERS).args(args)));
 }
 
 fn crash_states(_: &Path, steps: &mut Steps) {
@@ -262,22 +323,29 @@ fn crash_rounds(_: &Path, steps: &mut Steps) {
 }
 
 fn power_cuts(root: &Path, steps: &mut Steps) {
-    for file_system in ["ext4", "xfs", "btrfs"] {
-        let (name, mkfs) = (format!("power cuts on {file_system}"), format!("mkfs.{file_system}"));
-        if !can_mount_images() {
-            steps.skip("root with loop devices", &name);
-        } else if sh::find(&mkfs).is_none() {
-            steps.skip(&mkfs, &name);
-        } else {
-            steps.count(&name, || {
-                sh::run(sh::cargo(root).args(["build", "--workspace", "--bin=prove"]))?;
-                // In a namespace of their own, the mounts and their loop devices go even after Ctrl-C.
-                let mut unshare = Command::new("unshare");
-                unshare.arg("--mount").arg(sh::target_dir(root).join("debug/prove"));
-                sh::run(unshare.args(["disks", file_system, POWER_CUTS]))
-            });
-        }
+    for file_system in FILE_SYSTEMS {
+        power_cuts_on(root, steps, file_system, &[POWER_CUTS]);
     }
+}
+
+/// The `numbers` are the rounds, and optionally the seed.
+fn power_cuts_on(root: &Path, steps: &mut Steps, file_system: &str, numbers: &[&str]) {
+    let name = format!("power cuts on {file_system}");
+    let mkfs = format!("mkfs.{file_system}");
+    if !can_mount_images() {
+        return steps.skip("root with loop devices", &name);
+    }
+    if sh::find(&mkfs).is_none() {
+        return steps.skip(&mkfs, &name);
+    }
+
+    steps.count(&name, || {
+        sh::run(sh::cargo(root).args(["build", "--workspace", "--bin=prove"]))?;
+        // In a namespace of their own, the mounts and their loop devices go even after Ctrl-C.
+        let mut unshare = Command::new("unshare");
+        unshare.arg("--mount").arg(sh::target_dir(root).join("debug/prove"));
+        sh::run(unshare.args(["disks", file_system]).args(numbers))
+    });
 }
 
 /// The user id does not tell, since root in a container usually has neither loop devices nor the right to mount.
@@ -330,5 +398,17 @@ mod tests {
     #[test]
     fn an_unknown_part_is_refused() {
         run(&["plated".to_owned()]).expect_err("misspelled");
+        run(&["matrix", "plated"].map(str::to_owned)).expect_err("the second is misspelled");
+        run(&["soak", "long", "plated"].map(str::to_owned)).expect_err("the third is misspelled");
+    }
+
+    #[test]
+    fn parts_are_selected_by_name_and_keep_their_order() {
+        let args = ["upgrade", "crashes", "states", "planted"].map(str::to_owned);
+        let selected = select(&args).expect("four parts");
+        let names: Vec<_> = selected.iter().map(|(name, _)| *name).collect();
+        assert_eq!(names, ["planted", "states", "crashes", "upgrade"]);
+
+        assert_eq!(select(&[]).expect("no part is named").len(), PARTS.len());
     }
 }

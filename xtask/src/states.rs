@@ -1,4 +1,4 @@
-//! `cargo xtask crash-states`: opens the log in the states that a crash can leave, two million by default, and with
+//! `cargo xtask prove states`: opens the log in the states that a crash can leave, two million by default, and with
 //! every damage to a closed log. The tests are `states.rs` and `rot.rs` in `crates/wal/tests/log`. `cargo xtask test`
 //! runs shorter forms of them.
 
@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 const USAGE: &str =
-    "usage: cargo xtask crash-states [--states N] [--stride N] [--seed S] [--replay STATE]";
+    "usage: cargo xtask prove states [--states N] [--stride N] [--seed S] [--replay STATE]";
 
 /// How many states one run tries.
 const STATES: u64 = 2_000_000;

@@ -1,4 +1,4 @@
-//! `cargo xtask crash`: kills a server under load, again and again, and counts what was lost.
+//! `cargo xtask prove crashes`: kills a server under load, again and again, and counts what was lost.
 #![forbid(unsafe_code)]
 #![expect(
     clippy::print_stdout,
@@ -63,8 +63,8 @@ fn run(args: impl Iterator<Item = String>) -> Result<(), String> {
     let CrashOptions { rounds, members, writers, seed, .. } = &options;
     let logs = scratch.log_tails(40);
     Err(format!(
-        "{logs}{problem}\nkept: {}\nagain: cargo xtask crash --members {members} --rounds {rounds} --writers {writers} \
-         --seed {seed}",
+        "{logs}{problem}\nkept: {}\nagain: cargo xtask prove crashes --members {members} --rounds {rounds} \
+         --writers {writers} --seed {seed}",
         scratch.keep().display()
     ))
 }

@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 const USAGE: &str =
-    "prove docker | kubernetes | prometheus | patroni [--without-tls] [EARLIER-BINARY]
+    "usage: cargo xtask prove docker | kubernetes | prometheus | patroni [--without-tls] [EARLIER-BINARY]
     | disks ext4|xfs|btrfs ROUNDS [SEED]
     | soak LEASES ROUNDS [--control]
     | procedures [--seed FIRST] [--count SEQUENCES] [--jobs AT-ONCE] [--compare-every SEEDS]";

@@ -163,7 +163,9 @@ pub fn procedures(oarlock: &Path, options: ProcedureOptions, say: &mut dyn FnMut
     }
     failed.sort_unstable();
     ensure(failed.is_empty(), || {
-        format!("failed seeds: {failed:?}; `prove procedures --seed SEED --count 1` repeats one")
+        format!(
+            "failed seeds: {failed:?}; `cargo xtask prove procedures --seed SEED --count 1` repeats one"
+        )
     })?;
     let comparisons = options.count / compare_every;
     ensure(comparisons < ENOUGH_COMPARISONS || counts[&Ending::BothHealthy.label()] > 0, || {

@@ -1,4 +1,4 @@
-//! `cargo xtask crash`, short. `tests/smoke` runs it with three members.
+//! `cargo xtask prove crashes`, short. `tests/smoke` runs it with three members.
 
 use crate::util::{SOON, cut_off, partitionable};
 use oarlock_tests::{Failure, Sharers, scenario, short_crash_loop};
