@@ -50,21 +50,39 @@ struct State {
     last_chunk_at: Instant,
     /// Whether the sender has confirmed the end.
     is_complete: bool,
-    /// Whether the present connection still carries replies.
-    is_replying: bool,
-    /// Set while the transfer has no connection: the end of the grace time.
-    resume_by: Option<Instant>,
+    link: LinkState,
     /// Whether a newer transfer has begun. This one then ends with its connection.
     is_superseded: bool,
     abort: Option<Abort>,
-    /// Whether the handler has returned or panicked.
-    is_finished: bool,
-    answer: Option<Result<(), Refusal>>,
+    handler: HandlerState,
+}
+
+/// The state of the transfer's connection. A sender's connections are served one at a time, so the threads of one have
+/// ended before the next resumes the transfer.
+enum LinkState {
+    /// The connection carries content and replies.
+    Replying,
+    /// One of the connection's two threads has stopped, and the other follows.
+    Closing,
+    /// The transfer has no connection, and waits for one until the end of the grace time.
+    Suspended { until: Instant },
+}
+
+/// The state of the call that stores the snapshot.
+enum HandlerState {
+    Running,
+    Answered(Result<(), Refusal>),
+    /// The handler has panicked, or was never called.
+    Abandoned,
 }
 
 impl State {
     const fn is_active(&self) -> bool {
-        self.is_replying && !self.is_finished && self.abort.is_none()
+        matches!(self.link, LinkState::Replying) && !self.is_finished() && self.abort.is_none()
+    }
+
+    const fn is_finished(&self) -> bool {
+        !matches!(self.handler, HandlerState::Running)
     }
 }
 
@@ -76,12 +94,10 @@ impl Transfer {
             digest: ContentDigest::default(),
             last_chunk_at: Instant::now(),
             is_complete: false,
-            is_replying: true,
-            resume_by: None,
+            link: LinkState::Replying,
             is_superseded: false,
             abort: None,
-            is_finished: false,
-            answer: None,
+            handler: HandlerState::Running,
         };
         Self { from, start, state: Mutex::new(state), changed: Condvar::new() }
     }
@@ -118,7 +134,7 @@ impl Transfer {
         digest.update(&chunk); // without the lock, which keepalives need
         self.update(|state| {
             state.digest = digest;
-            state.chunk = (!state.is_finished).then_some(chunk);
+            state.chunk = (!state.is_finished()).then_some(chunk);
         });
         Ok(())
     }
@@ -157,7 +173,10 @@ impl Transfer {
                 return Some(ReceiverFrame::Received(state.digest.len()));
             }
             if !state.is_active() {
-                return state.answer.clone().map(ReceiverFrame::Answer);
+                return match &state.handler {
+                    HandlerState::Answered(answer) => Some(ReceiverFrame::Answer(answer.clone())),
+                    HandlerState::Running | HandlerState::Abandoned => None,
+                };
             }
             if self.changed.wait_until(&mut state, deadline).timed_out() {
                 return Some(ReceiverFrame::Alive);
@@ -167,23 +186,22 @@ impl Transfer {
 
     /// Ends the waits of both threads of the present connection.
     pub(in crate::tcp) fn stop_replying(&self) {
-        self.update(|state| state.is_replying = false);
+        self.update(|state| state.link = LinkState::Closing);
     }
 
     /// Records that the connection has ended. The handler waits for another one for at most `grace`.
     pub(in crate::tcp) fn suspend(&self, grace: Duration) {
-        self.update(|state| state.resume_by = Some(Instant::now() + grace));
+        self.update(|state| state.link = LinkState::Suspended { until: Instant::now() + grace });
     }
 
     /// Records a new connection. Returns `false` if the transfer can neither continue nor be answered.
     pub(in crate::tcp) fn resume(&self) -> bool {
         self.update(|state| {
-            let has_panicked = state.is_finished && state.answer.is_none();
-            if state.abort.is_some() || state.is_superseded || has_panicked {
+            let is_abandoned = matches!(state.handler, HandlerState::Abandoned);
+            if state.abort.is_some() || state.is_superseded || is_abandoned {
                 return false;
             }
-            state.resume_by = None;
-            state.is_replying = true;
+            state.link = LinkState::Replying;
             true
         })
     }
@@ -205,21 +223,20 @@ impl Transfer {
     /// Records the handler's answer; `None` if it has panicked or was never called.
     pub(in crate::tcp) fn finish(&self, answer: Option<Result<(), Refusal>>) {
         self.update(|state| {
-            state.is_finished = true;
-            state.answer = answer;
+            state.handler = answer.map_or(HandlerState::Abandoned, HandlerState::Answered);
             state.chunk = None;
         });
     }
 
     pub(in crate::tcp) fn is_finished(&self) -> bool {
-        self.state.lock().is_finished
+        self.state.lock().is_finished()
     }
 
     /// Returns whether the handler has returned by `deadline`.
     pub(in crate::tcp) fn wait_until_finished(&self, deadline: Instant) -> bool {
         let mut state = self.state.lock();
-        self.changed.wait_while_until(&mut state, |state| !state.is_finished, deadline);
-        state.is_finished
+        self.changed.wait_while_until(&mut state, |state| !state.is_finished(), deadline);
+        state.is_finished()
     }
 
     /// The content as a reader for the handler.
@@ -242,13 +259,16 @@ impl Transfer {
             if state.is_complete {
                 return Ok(Bytes::new());
             }
-            match state.resume_by {
-                None => self.changed.wait(&mut state), // the timeouts of the connection bound this wait
-                Some(_) if state.is_superseded => state.abort = Some(Abort::Superseded),
-                Some(deadline) if Instant::now() >= deadline => {
+            match state.link {
+                // The timeouts of the connection bound this wait.
+                LinkState::Replying | LinkState::Closing => self.changed.wait(&mut state),
+                LinkState::Suspended { .. } if state.is_superseded => {
+                    state.abort = Some(Abort::Superseded);
+                }
+                LinkState::Suspended { until } if Instant::now() >= until => {
                     state.abort = Some(Abort::NotResumed);
                 }
-                Some(deadline) => _ = self.changed.wait_until(&mut state, deadline),
+                LinkState::Suspended { until } => _ = self.changed.wait_until(&mut state, until),
             }
         }
     }
