@@ -43,25 +43,55 @@ pub(crate) struct Read {
     span: Span,
     moment: ReadPoint,
     header: i64,
-    found: Vec<KeyValue>,
-    /// Bytes of the keys and values in `found`.
-    bytes: u64,
-    /// Set if keys are measured and not kept: their encoded length so far.
-    measured: Option<usize>,
-    /// How many keys were measured, and the encoded length of the longest.
-    measured_keys: usize,
-    longest: usize,
+    gathered: Gathered,
     /// Keys that passed the filters; more than were kept if there is a limit.
     passed: u64,
     /// Keys of the whole range, as far as they are counted.
     count: i64,
-    /// Whether `count` is final.
-    is_counted: bool,
+    counting: Counting,
     /// Keys and changes that were looked at.
     looked: usize,
-    /// Set while `count` belongs to a later revision: the first event that `count` no longer includes. Earlier events
+}
+
+/// What a read has gathered of the keys that belong to its answer.
+#[derive(Debug)]
+enum Gathered {
+    Found(Found),
+    /// The keys are measured and not kept. Both lengths are encoded ones: of all keys, and of the longest.
+    Measured {
+        keys: usize,
+        len: usize,
+        longest: usize,
+    },
+}
+
+/// The keys that a read keeps for its answer.
+#[derive(Debug, Default)]
+struct Found {
+    kvs: Vec<KeyValue>,
+    /// Bytes of the keys and values in `kvs`.
+    bytes: u64,
+}
+
+impl Found {
+    /// Drops the keys that are beyond `limit` in the order of the answer.
+    fn keep_best(&mut self, request: &RangeRequest, limit: usize) {
+        sort(request, &mut self.kvs);
+        let kept = self.kvs.len().min(limit);
+        self.bytes -= self.kvs.drain(kept..).map(|kv| size(&kv)).sum::<u64>();
+    }
+}
+
+/// How a read counts the keys of its range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Counting {
+    /// Each key is counted when it is visited.
+    Visiting,
+    /// The count belongs to a later revision, and `next` is the first event that it no longer includes. Earlier events
     /// are undone one by one, back to the revision of the read.
-    undone: Option<u64>,
+    Undoing { next: u64 },
+    /// All events since the revision of the read are undone, so visits add nothing.
+    Final,
 }
 
 impl Read {
@@ -80,16 +110,11 @@ impl Read {
             span,
             moment,
             header,
-            found: Vec::new(),
-            bytes: 0,
-            measured: None,
-            measured_keys: 0,
-            longest: 0,
+            gathered: Gathered::Found(Found::default()),
             passed: 0,
             count: 0,
-            is_counted: false,
+            counting: Counting::Visiting,
             looked: 0,
-            undone: None,
         };
 
         let stops_early = request.count_only || read.first_keys().is_some();
@@ -101,20 +126,24 @@ impl Read {
 
     /// Makes the read measure its keys instead of keeping them.
     pub(crate) fn measuring(self) -> Self {
-        Self { measured: Some(0), ..self }
+        Self { gathered: Gathered::Measured { keys: 0, len: 0, longest: 0 }, ..self }
     }
 
     /// The memory that the measured keys take in the answer, in bytes. For a sorted read with a limit it is an upper
     /// bound.
     pub(crate) fn memory(&self) -> usize {
-        let all = self.encoded_len() + self.measured_keys * KEY_OVERHEAD;
+        let Gathered::Measured { keys, len, longest } = self.gathered else { return 0 };
+        let all = len + keys * KEY_OVERHEAD;
         let Some(limit) = self.limit() else { return all };
-        all.min(limit.saturating_mul(self.longest + KEY_OVERHEAD))
+        all.min(limit.saturating_mul(longest + KEY_OVERHEAD))
     }
 
     /// The encoded length of the keys that were measured, in a read [in key order](is_in_key_order).
     pub(crate) fn encoded_len(&self) -> usize {
-        self.measured.unwrap_or(0)
+        match self.gathered {
+            Gathered::Measured { len, .. } => len,
+            Gathered::Found(_) => 0,
+        }
     }
 
     /// Begins to count the range from its present size, by undoing the changes since the revision of the read. Does
@@ -124,22 +153,22 @@ impl Read {
         let changes = table.count_since(self.moment.revision.saturating_add(1));
         if changes == 0 || changes <= table.order.visits_to_count(from, to, self.moment.revision) {
             self.count = table.order.live(from, to, &table.keys) as i64;
-            self.undone = Some(table.events.next());
+            self.counting = Counting::Undoing { next: table.events.next() };
         }
     }
 
-    /// Undoes at most `most` changes in the count. Returns whether the count is final.
-    fn undo(&mut self, table: &Table, most: usize) -> bool {
+    /// Undoes at most `most` changes in the count, from the event before `next` backwards. Returns whether the count
+    /// is final.
+    fn undo(&mut self, table: &Table, mut next: u64, most: usize) -> bool {
         for _ in 0..most {
             self.looked += 1;
-            let event = self.undone.and_then(|next| next.checked_sub(1));
+            let event = next.checked_sub(1);
             let change =
                 event.and_then(|event| table.events.get(event)).map(|id| table.versions.get(id));
             let change =
                 change.filter(|change| !self.moment.shows((change.modified, change.sub_revision)));
             let Some(change) = change else {
-                self.undone = None;
-                self.is_counted = true;
+                self.counting = Counting::Final;
                 return true;
             };
 
@@ -147,8 +176,10 @@ impl Read {
             if change.version <= 1 && self.whole.contains(&table.keys[change.key].name) {
                 self.count -= if change.is_live() { 1 } else { -1 };
             }
-            self.undone = event;
+            next -= 1;
         }
+
+        self.counting = Counting::Undoing { next };
         false
     }
 
@@ -157,26 +188,31 @@ impl Read {
         let is_complete = self.visit(table, keys);
         // A transaction keeps all its reads until the last one is complete.
         if is_complete
-            && self.found.len() <= MAX_SORTED_LOCKED
-            && self.limit().is_some_and(|limit| self.found.len() > limit)
+            && let Some(limit) = self.limit()
+            && let Gathered::Found(found) = &mut self.gathered
+            && found.kvs.len() <= MAX_SORTED_LOCKED
+            && found.kvs.len() > limit
         {
-            self.keep_best();
-            self.found.shrink_to_fit();
+            found.keep_best(&self.request, limit);
+            found.kvs.shrink_to_fit();
         }
         is_complete
     }
 
     fn visit(&mut self, table: &Table, keys: usize) -> bool {
-        if self.undone.is_some() && !self.undo(table, keys) {
+        if let Counting::Undoing { next } = self.counting
+            && !self.undo(table, next, keys)
+        {
             return false;
         }
-        if self.is_counted && self.request.count_only {
+        let is_counted = self.counting == Counting::Final;
+        if is_counted && self.request.count_only {
             return true;
         }
 
         let (mut at, end) = table.positions(&self.span);
         for visited in 0..keys {
-            let enough = self.is_counted && self.has_enough();
+            let enough = is_counted && self.has_enough();
             let Some(id) = table.order.get(at).filter(|_| at < end && !enough) else { return true };
             self.looked += 1;
 
@@ -190,7 +226,7 @@ impl Read {
 
             table.prefetch_keys(at, end, visited);
             if let Some(version) = table.at_moment(id, self.moment) {
-                self.take(version, &table.keys[id].name, table.short_values(self.bytes));
+                self.take(version, &table.keys[id].name, table.short_values(self.bytes()));
             }
             at = table.order.after(at);
         }
@@ -201,26 +237,31 @@ impl Read {
     }
 
     /// The answer, once [`Read::step`] has said that it is complete.
-    pub(crate) fn finish(mut self) -> RangeResponse {
-        self.sort();
+    pub(crate) fn finish(self) -> RangeResponse {
         let limit = self.limit().unwrap_or(usize::MAX);
-        self.found.truncate(limit);
+        let mut kvs = match self.gathered {
+            Gathered::Found(found) => found.kvs,
+            Gathered::Measured { .. } => Vec::new(),
+        };
+
+        sort(&self.request, &mut kvs);
+        kvs.truncate(limit);
         if self.request.keys_only {
-            for kv in &mut self.found {
+            for kv in &mut kvs {
                 kv.value = Bytes::new();
             }
         }
 
         RangeResponse {
             header: Some(ResponseHeader { revision: self.header, ..Default::default() }),
-            kvs: self.found,
+            kvs,
             more: self.passed > limit as u64,
             count: self.count,
         }
     }
 
     fn take(&mut self, mut version: Version<'_>, key: &Name, short: ShortValues) {
-        self.count += i64::from(!self.is_counted);
+        self.count += i64::from(self.counting != Counting::Final);
         if self.request.count_only || self.has_enough() || !passes(&self.request, &version) {
             return;
         }
@@ -234,19 +275,21 @@ impl Read {
             return;
         }
 
-        if let Some(len) = &mut self.measured {
-            let more = proto_len::encoded_len(key, &version);
-            *len += more;
-            self.measured_keys += 1;
-            self.longest = self.longest.max(more);
-            return;
-        }
-
-        let kv = version.to_key_value_with(key.to_bytes(), short);
-        self.bytes += size(&kv);
-        self.found.push(kv);
-        if self.found.len() <= MAX_SORTED_LOCKED {
-            self.trim();
+        match &mut self.gathered {
+            Gathered::Measured { keys, len, longest } => {
+                let more = proto_len::encoded_len(key, &version);
+                *len += more;
+                *keys += 1;
+                *longest = more.max(*longest);
+            }
+            Gathered::Found(found) => {
+                let kv = version.to_key_value_with(key.to_bytes(), short);
+                found.bytes += size(&kv);
+                found.kvs.push(kv);
+                if found.kvs.len() <= MAX_SORTED_LOCKED {
+                    self.trim();
+                }
+            }
         }
     }
 
@@ -254,22 +297,16 @@ impl Read {
     /// after each [`step`](Self::step), without the store's lock.
     pub(crate) fn trim(&mut self) {
         if let Some(limit) = self.limit()
-            && self.found.len() >= limit.saturating_mul(2).saturating_add(SORT_SLACK)
+            && let Gathered::Found(found) = &mut self.gathered
+            && found.kvs.len() >= limit.saturating_mul(2).saturating_add(SORT_SLACK)
         {
-            self.keep_best();
+            found.keep_best(&self.request, limit);
         }
     }
 
     /// Whether further keys are only counted.
     fn has_enough(&self) -> bool {
         self.first_keys().is_some_and(|keys| self.passed >= keys as u64)
-    }
-
-    /// Drops the keys that are beyond the limit in the order of the answer.
-    fn keep_best(&mut self) {
-        self.sort();
-        let kept = self.found.len().min(self.limit().unwrap_or(usize::MAX));
-        self.bytes -= self.found.drain(kept..).map(|kv| size(&kv)).sum::<u64>();
     }
 
     /// How many keys [`Read::step`] has looked at.
@@ -292,7 +329,10 @@ impl Read {
 
     /// Bytes of the keys and values found so far.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
+        match &self.gathered {
+            Gathered::Found(found) => found.bytes,
+            Gathered::Measured { .. } => 0,
+        }
     }
 
     fn limit(&self) -> Option<usize> {
@@ -319,21 +359,21 @@ impl Read {
         }
         self.limit().map(|limit| limit.saturating_add(1))
     }
+}
 
-    /// Sorts by the request's target and order. Equal elements stay in key order.
-    fn sort(&mut self) {
-        let by: fn(&KeyValue, &KeyValue) -> Ordering = match self.request.sort_target() {
-            SortTarget::Key => |a, b| a.key.cmp(&b.key),
-            SortTarget::Version => |a, b| a.version.cmp(&b.version),
-            SortTarget::Create => |a, b| a.create_revision.cmp(&b.create_revision),
-            SortTarget::Mod => |a, b| a.mod_revision.cmp(&b.mod_revision),
-            SortTarget::Value => |a, b| a.value.cmp(&b.value),
-        };
-        match (self.request.sort_order(), self.request.sort_target()) {
-            (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => {} // as read
-            (SortOrder::None | SortOrder::Ascend, _) => self.found.sort_by(by),
-            (SortOrder::Descend, _) => self.found.sort_by(|a, b| by(b, a)),
-        }
+/// Sorts by the request's target and order. Equal elements stay in key order.
+fn sort(request: &RangeRequest, kvs: &mut [KeyValue]) {
+    let by: fn(&KeyValue, &KeyValue) -> Ordering = match request.sort_target() {
+        SortTarget::Key => |a, b| a.key.cmp(&b.key),
+        SortTarget::Version => |a, b| a.version.cmp(&b.version),
+        SortTarget::Create => |a, b| a.create_revision.cmp(&b.create_revision),
+        SortTarget::Mod => |a, b| a.mod_revision.cmp(&b.mod_revision),
+        SortTarget::Value => |a, b| a.value.cmp(&b.value),
+    };
+    match (request.sort_order(), request.sort_target()) {
+        (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => {} // as read
+        (SortOrder::None | SortOrder::Ascend, _) => kvs.sort_by(by),
+        (SortOrder::Descend, _) => kvs.sort_by(|a, b| by(b, a)),
     }
 }
 
