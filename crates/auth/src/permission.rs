@@ -22,12 +22,9 @@ impl Access {
     /// The access with etcd's number.
     #[must_use]
     pub fn from_number(number: i32) -> Option<Self> {
-        match number {
-            0 => Some(Self::Read),
-            1 => Some(Self::Write),
-            2 => Some(Self::ReadWrite),
-            _ => None,
-        }
+        [Self::Read, Self::Write, Self::ReadWrite]
+            .into_iter()
+            .find(|access| *access as i32 == number)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Users and changes as protobuf. The messages here are the format: logs and snapshots hold them for ever.
 
 use bytes::Bytes;
-use prost::Message;
+use prost::{Enumeration, Message};
 
 use crate::table::Row;
 use crate::users::MAX_REVISION;
@@ -60,7 +60,7 @@ struct PermissionRecord {
 #[derive(Message)]
 #[prost(skip_debug)]
 struct ChangeRecord {
-    /// From 1, in the order of the variants of [`Change`].
+    /// A [`ChangeKind`]. It is not declared as one, because prost would read a missing field as the first kind.
     #[prost(uint32, tag = "1")]
     kind: u32,
     #[prost(string, tag = "2")]
@@ -74,6 +74,23 @@ struct ChangeRecord {
     permission: Option<PermissionRecord>,
     #[prost(uint64, tag = "6")]
     issued: u64,
+}
+
+/// The stored number of each variant of [`Change`].
+#[derive(Clone, Copy, Debug, Enumeration)]
+enum ChangeKind {
+    Enable = 1,
+    Disable = 2,
+    AddUser = 3,
+    DeleteUser = 4,
+    ChangePassword = 5,
+    GrantRole = 6,
+    RevokeRole = 7,
+    AddRole = 8,
+    DeleteRole = 9,
+    GrantPermission = 10,
+    RevokePermission = 11,
+    Login = 12,
 }
 
 const MALFORMED: DecodeError = DecodeError("it is malformed");
@@ -135,30 +152,41 @@ impl Change {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let record = match self {
-            Self::Enable => ChangeRecord::new(1),
-            Self::Disable => ChangeRecord::new(2),
-            Self::AddUser { user, password } => ChangeRecord::new(3)
+            Self::Enable => ChangeRecord::new(ChangeKind::Enable),
+            Self::Disable => ChangeRecord::new(ChangeKind::Disable),
+            Self::AddUser { user, password } => ChangeRecord::new(ChangeKind::AddUser)
                 .with_user(user)
                 .with_hash(password.as_ref().map(PasswordHash::expose)),
-            Self::DeleteUser { user } => ChangeRecord::new(4).with_user(user),
+            Self::DeleteUser { user } => ChangeRecord::new(ChangeKind::DeleteUser).with_user(user),
             Self::ChangePassword { user, password } => {
-                ChangeRecord::new(5).with_user(user).with_hash(Some(password.expose()))
+                ChangeRecord::new(ChangeKind::ChangePassword)
+                    .with_user(user)
+                    .with_hash(Some(password.expose()))
             }
-            Self::GrantRole { user, role } => ChangeRecord::new(6).with_user(user).with_role(role),
-            Self::RevokeRole { user, role } => ChangeRecord::new(7).with_user(user).with_role(role),
-            Self::AddRole { role } => ChangeRecord::new(8).with_role(role),
-            Self::DeleteRole { role } => ChangeRecord::new(9).with_role(role),
-            Self::GrantPermission { role, permission } => ChangeRecord::new(10)
-                .with_role(role)
-                .with_permission(PermissionRecord::of(permission)),
+            Self::GrantRole { user, role } => {
+                ChangeRecord::new(ChangeKind::GrantRole).with_user(user).with_role(role)
+            }
+            Self::RevokeRole { user, role } => {
+                ChangeRecord::new(ChangeKind::RevokeRole).with_user(user).with_role(role)
+            }
+            Self::AddRole { role } => ChangeRecord::new(ChangeKind::AddRole).with_role(role),
+            Self::DeleteRole { role } => ChangeRecord::new(ChangeKind::DeleteRole).with_role(role),
+            Self::GrantPermission { role, permission } => {
+                ChangeRecord::new(ChangeKind::GrantPermission)
+                    .with_role(role)
+                    .with_permission(PermissionRecord::of(permission))
+            }
             Self::RevokePermission { role, key, range_end } => {
                 let range =
                     PermissionRecord { access: 0, key: key.clone(), range_end: range_end.clone() };
-                ChangeRecord::new(11).with_role(role).with_permission(range)
+                ChangeRecord::new(ChangeKind::RevokePermission)
+                    .with_role(role)
+                    .with_permission(range)
             }
-            Self::Login { token, issued } => {
-                ChangeRecord { issued: *issued, ..ChangeRecord::new(12).with_hash(Some(&token.0)) }
-            }
+            Self::Login { token, issued } => ChangeRecord {
+                issued: *issued,
+                ..ChangeRecord::new(ChangeKind::Login).with_hash(Some(&token.0))
+            },
         };
         record.encode_to_vec()
     }
@@ -170,28 +198,33 @@ impl Change {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let ChangeRecord { kind, user, role, hash, permission, issued } =
             ChangeRecord::decode(bytes).map_err(|_| MALFORMED)?;
+        let kind = ChangeKind::try_from(kind.cast_signed())
+            .map_err(|_| DecodeError("it is a change of an unknown kind"))?;
         let password = hash.as_deref().map(PasswordHash::new);
 
         Ok(match kind {
-            1 => Self::Enable,
-            2 => Self::Disable,
-            3 => Self::AddUser { user, password },
-            4 => Self::DeleteUser { user },
-            5 => Self::ChangePassword { user, password: password.ok_or(MALFORMED)? },
-            6 => Self::GrantRole { user, role },
-            7 => Self::RevokeRole { user, role },
-            8 => Self::AddRole { role },
-            9 => Self::DeleteRole { role },
-            10 => Self::GrantPermission { role, permission: permission.ok_or(MALFORMED)?.read()? },
-            11 => {
+            ChangeKind::Enable => Self::Enable,
+            ChangeKind::Disable => Self::Disable,
+            ChangeKind::AddUser => Self::AddUser { user, password },
+            ChangeKind::DeleteUser => Self::DeleteUser { user },
+            ChangeKind::ChangePassword => {
+                Self::ChangePassword { user, password: password.ok_or(MALFORMED)? }
+            }
+            ChangeKind::GrantRole => Self::GrantRole { user, role },
+            ChangeKind::RevokeRole => Self::RevokeRole { user, role },
+            ChangeKind::AddRole => Self::AddRole { role },
+            ChangeKind::DeleteRole => Self::DeleteRole { role },
+            ChangeKind::GrantPermission => {
+                Self::GrantPermission { role, permission: permission.ok_or(MALFORMED)?.read()? }
+            }
+            ChangeKind::RevokePermission => {
                 let Permission { key, range_end, .. } = permission.ok_or(MALFORMED)?.read()?;
                 Self::RevokePermission { role, key, range_end }
             }
-            12 => {
+            ChangeKind::Login => {
                 let token = hash.and_then(|hash| hash[..].try_into().ok()).ok_or(MALFORMED)?;
                 Self::Login { token: TokenHash(token), issued }
             }
-            _ => return Err(DecodeError("it is a change of an unknown kind")),
         })
     }
 }
@@ -221,8 +254,8 @@ impl Row for Role {
 }
 
 impl ChangeRecord {
-    fn new(kind: u32) -> Self {
-        Self { kind, ..Self::default() }
+    fn new(kind: ChangeKind) -> Self {
+        Self { kind: kind as u32, ..Self::default() }
     }
 
     fn with_user(self, user: &str) -> Self {
