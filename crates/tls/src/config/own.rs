@@ -44,18 +44,17 @@ impl OwnCertificates {
     pub(super) fn faults(&self, role: &Role) -> Vec<(&Path, HandshakeFault)> {
         let Some(verifier) = &self.verifier else { return Vec::new() };
 
-        let mut accepting = fault_of(verifier, &self.accepting, Purpose::Server);
-        let mut dialling = None;
-        match role {
+        let as_server = fault_of(verifier, &self.accepting, Purpose::Server);
+        let accepting = match role {
             Role::Server => {
-                accepting =
-                    accepting.filter(|fault| matches!(fault, HandshakeFault::UnfitIssuer { .. }));
+                as_server.filter(|fault| matches!(fault, HandshakeFault::UnfitIssuer { .. }))
             }
-            Role::Member { hosts } => {
-                accepting = accepting.or_else(|| wrong_host(&self.certificate(), hosts));
-                dialling = self.dialling_fault(verifier, hosts);
-            }
-        }
+            Role::Member { hosts } => as_server.or_else(|| wrong_host(&self.certificate(), hosts)),
+        };
+        let dialling = match role {
+            Role::Server => None,
+            Role::Member { hosts } => self.dialling_fault(verifier, hosts),
+        };
 
         let both = [(&*self.accepting.0, accepting), (&*self.dialling.0, dialling)];
         let mut faults: Vec<_> =
