@@ -34,6 +34,11 @@ impl Purpose {
         }
     }
 
+    /// Whether the acceptor sends.
+    pub(crate) const fn is_reverse(self) -> bool {
+        matches!(self, Self::ReverseLane(_) | Self::ReverseSnapshot)
+    }
+
     /// The purpose from the receiver's view, whichever side dialled.
     pub(crate) const fn received(self) -> Self {
         match self {

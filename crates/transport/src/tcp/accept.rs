@@ -219,7 +219,7 @@ fn greet(
 
     let removals = shared.removals.load(Ordering::Acquire);
     admit(shared, handler, stream, &info).map_err(refused)?;
-    if purpose != purpose.received() {
+    if purpose.is_reverse() {
         return accept_reverse(shared, handler, stream, reader, purpose, &theirs);
     }
 

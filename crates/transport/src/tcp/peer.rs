@@ -137,6 +137,11 @@ impl Peer {
             _ => false,
         }
     }
+
+    /// Records that another member has answered in this peer's place. Returns for how long that has been so.
+    pub(super) fn note_displaced(&self) -> Duration {
+        self.displaced_since.lock().get_or_insert_with(Instant::now).elapsed()
+    }
 }
 
 /// The peer's name in log lines.

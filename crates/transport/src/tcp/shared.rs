@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -177,7 +177,7 @@ impl TransportState {
     fn report_dial_error(&self, id: u64, purpose: Purpose, error: &DialError) {
         match error {
             // The handler gets refusals only from ordinary lanes.
-            DialError::Refused(refusal) if purpose != purpose.received() => {
+            DialError::Refused(refusal) if purpose.is_reverse() => {
                 self.counters.refused_us(id, refusal);
             }
             DialError::Refused(refusal) => self.refused_by(id, refusal),
@@ -222,14 +222,10 @@ impl TransportState {
         let (level, label, advice) = match error {
             DialError::Refused(Refusal::Busy) => (Info, error.label(), ""), // the peer starts, or warns itself
             DialError::Refused(refusal) if refusal.is_before_joining() => (Info, "joining", ""),
-            DialError::Refused(Refusal::WrongMember { .. }) => {
-                let displaced_for =
-                    peer.displaced_since.lock().get_or_insert_with(Instant::now).elapsed();
-                if displaced_for < REPLACEMENT_TIME {
-                    (Info, "replaced", ", which may have replaced it")
-                } else {
-                    (Warn, error.label(), CHECK_PEER)
-                }
+            DialError::Refused(Refusal::WrongMember { .. })
+                if peer.note_displaced() < REPLACEMENT_TIME =>
+            {
+                (Info, "replaced", ", which may have replaced it")
             }
             _ if error.is_missing() => (Warn, error.label(), CHECK_PEER),
             _ => (Warn, error.label(), ""),
