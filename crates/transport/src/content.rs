@@ -22,9 +22,9 @@ pub(crate) fn read_source(source: &mut dyn Read, buffer: &mut [u8]) -> io::Resul
         .unwrap_or_else(|_| Err(io::Error::other("its `read` has panicked")))
 }
 
-/// Whether a source has a byte beyond its declared length. An open source may time out here, and gets twice
-/// [`END_TIMEOUT`] before that counts, so that the handler can answer first.
-pub(crate) fn has_extra_byte(source: &mut dyn Read) -> io::Result<bool> {
+/// Tries to read a byte beyond a source's declared length, and returns whether there was one. An open source may time
+/// out here, and gets twice [`END_TIMEOUT`] before that counts, so that the handler can answer first.
+pub(crate) fn read_extra_byte(source: &mut dyn Read) -> io::Result<bool> {
     let deadline = Instant::now() + 2 * END_TIMEOUT;
     loop {
         match read_source(source, &mut [0]) {

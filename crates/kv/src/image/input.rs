@@ -62,7 +62,8 @@ impl<'a> Input<'a> {
         crc.finalize()
     }
 
-    pub(super) fn has_more(&mut self) -> io::Result<bool> {
+    /// Reads on if all bytes were given out. Returns whether a byte is left.
+    pub(super) fn look_ahead(&mut self) -> io::Result<bool> {
         Ok(self.taken < self.filled || self.fill()?)
     }
 

@@ -123,7 +123,8 @@ impl Store {
         if u32::from_le_bytes(input.array()?) != expected {
             return Err(ImageError::Damaged { keys, what: "the checksum does not match" });
         }
-        if input.has_more()? {
+        let has_more = input.look_ahead()?;
+        if has_more {
             return Err(ImageError::Damaged { keys, what: "bytes follow the end" });
         }
         Ok((store, note))

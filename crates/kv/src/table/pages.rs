@@ -85,7 +85,7 @@ struct OpenPage {
 impl Pages {
     /// Adds the record that consists of `parts`, which have at least one byte and less than 8 KiB together.
     pub(crate) fn insert(&mut self, parts: [&[u8]; 2]) -> Id {
-        while !self.has_space(parts[0].len() + parts[1].len()) {
+        while !self.seek_space(parts[0].len() + parts[1].len()) {
             self.open_next();
         }
         let OpenPage { page, ref mut bytes, slot } = self.open;
@@ -146,7 +146,7 @@ impl Pages {
     }
 
     /// Moves to a free slot of the open page. Returns whether there is one, and space for a record of `len` bytes.
-    fn has_space(&mut self, len: usize) -> bool {
+    fn seek_space(&mut self, len: usize) -> bool {
         if self.pages.is_empty() {
             self.pages.push(Page::default()); // grows with its records, so that a small store stays small
         }

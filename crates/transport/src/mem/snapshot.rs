@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use super::endpoint::{Endpoint, NotConnected};
-use crate::content::{END_TIMEOUT, deliver, has_extra_byte, read_source};
+use crate::content::{END_TIMEOUT, deliver, read_extra_byte, read_source};
 use crate::{Refusal, SnapshotEnvelope, SnapshotSendError};
 
 /// How often a snapshot that waits for bandwidth checks its link and the limit.
@@ -94,7 +94,7 @@ impl Content<'_> {
         let (sender, end) = channel();
         // If no thread can be started, `sender` is dropped, and `wait_for_end` reports that.
         let _ = self.from.threads.spawn("mem-read".into(), move || {
-            let found = has_extra_byte(&mut content);
+            let found = read_extra_byte(&mut content);
             drop(content); // before the outcome is reported
             let _ = sender.send(found);
         });

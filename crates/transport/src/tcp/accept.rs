@@ -39,7 +39,7 @@ pub(super) fn run(shared: &Arc<TransportState>, listener: &TcpListener, accepts:
         match listener.accept() {
             Ok((stream, from)) => begin(shared, stream, from, accepts),
             Err(error) => {
-                if shared.may_log("accept", 0) {
+                if shared.claim_log_line("accept", 0) {
                     log::error!("cannot accept connections from peers, and tries again: {error}");
                 }
                 if shared.threads.sleep(ACCEPT_PAUSE) {
@@ -90,7 +90,7 @@ fn begin(shared: &Arc<TransportState>, stream: TcpStream, from: SocketAddr, acce
     });
     if let Err(error) = spawned
         && !shared.threads.is_stopping()
-        && shared.may_log("thread", 0)
+        && shared.claim_log_line("thread", 0)
     {
         log::error!("closed a connection from a peer, because no thread can be started: {error}");
     }
@@ -364,7 +364,7 @@ fn refuse_hello(shared: &TransportState, stream: &Wire, from: SocketAddr, error:
         }
         HelloError::Insecure(TlsFailure::Refused { label, reason }) => {
             shared.counters.update(|stats| increment(&mut stats.faults, label));
-            if shared.may_log(label, 0) {
+            if shared.claim_log_line(label, 0) {
                 log::warn!("refused a connection from {from}: {reason}");
             }
             return close_gracefully(stream); // so that the other side can read why
@@ -395,7 +395,7 @@ fn refuse_hello(shared: &TransportState, stream: &Wire, from: SocketAddr, error:
 /// Counts and logs a connection with another protocol.
 fn record_stranger(shared: &TransportState, from: SocketAddr, stranger: Stranger) {
     shared.counters.update(|stats| increment(&mut stats.faults, stranger.label()));
-    if shared.may_log(stranger.label(), 0) {
+    if shared.claim_log_line(stranger.label(), 0) {
         let advice = if stranger == Stranger::Http { HTTP_ADVICE } else { "" };
         log::warn!("closed a connection from {from} to the peer port: it {stranger}{advice}");
     }

@@ -375,7 +375,7 @@ fn message_len((head, payloads): &(Bytes, Vec<Bytes>)) -> usize {
 fn record_faulty_message(shared: &TransportState, id: u64, fault: &FrameFault) {
     shared.counters.update(|stats| increment(&mut stats.faults, fault.label()));
     shared.counters.peer(id, |stats| stats.faults += 1);
-    if shared.may_log(fault.label(), id) {
+    if shared.claim_log_line(fault.label(), id) {
         log::warn!("ignored a faulty message from {}: {fault}", shared.name(id));
     }
 }

@@ -14,8 +14,8 @@ const MAX_ENTRIES: usize = 1024;
 pub(super) struct LogLimiter(Mutex<BTreeMap<(&'static str, u64), Instant>>);
 
 impl LogLimiter {
-    /// Whether to log the line now.
-    pub(super) fn may_log(&self, label: &'static str, peer: u64) -> bool {
+    /// Records the line as logged if it is due. Returns whether it is, and so whether the caller logs it.
+    pub(super) fn claim(&self, label: &'static str, peer: u64) -> bool {
         let now = Instant::now();
         let mut logged = self.0.lock();
         if logged.len() >= MAX_ENTRIES {
@@ -39,11 +39,11 @@ mod tests {
     #[test]
     fn each_line_is_logged_once_a_minute_and_the_table_is_bounded() {
         let log_limiter = LogLimiter::default();
-        assert!(log_limiter.may_log("checksum", 1));
-        assert!(!log_limiter.may_log("checksum", 1));
-        assert!(log_limiter.may_log("checksum", 2) && log_limiter.may_log("oversize", 1));
+        assert!(log_limiter.claim("checksum", 1));
+        assert!(!log_limiter.claim("checksum", 1));
+        assert!(log_limiter.claim("checksum", 2) && log_limiter.claim("oversize", 1));
         let logged =
-            (0..2 * MAX_ENTRIES as u64).filter(|peer| log_limiter.may_log("flood", *peer)).count();
+            (0..2 * MAX_ENTRIES as u64).filter(|peer| log_limiter.claim("flood", *peer)).count();
         assert_eq!(logged, MAX_ENTRIES - 3);
     }
 }

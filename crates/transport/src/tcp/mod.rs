@@ -348,7 +348,7 @@ impl TcpTransport {
             if dropped > 0 {
                 shared.counters.peer(to, |stats| stats.dropped += dropped);
                 shared.reporter.unreachable(to);
-                if shared.may_log("queue_full", to) {
+                if shared.claim_log_line("queue_full", to) {
                     log::warn!(
                         "dropped {dropped} messages to {peer}, the last of type {label}: the queue of its {} lane \
                          is full, because the network or that member is too slow",

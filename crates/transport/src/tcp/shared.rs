@@ -204,7 +204,7 @@ impl TransportState {
             Err(error) => {
                 peer.urls.lock().failed(&url);
                 self.counters.peer(peer.id, |stats| stats.connect_failures += 1);
-                if self.may_log("moved", peer.id) {
+                if self.claim_log_line("moved", peer.id) {
                     log::warn!(
                         "cannot connect to {peer} yet: {error}; the connection to its former URL stays in use, but \
                          is not made again: restart that member at its new URL, or correct the URL"
@@ -231,7 +231,7 @@ impl TransportState {
             _ => (Warn, error.label(), ""),
         };
 
-        if self.log_limiter.may_log(label, peer.id) {
+        if self.log_limiter.claim(label, peer.id) {
             let id = peer.id;
             let url = url.as_str();
             let stream = purpose.label();
@@ -343,7 +343,7 @@ impl TransportState {
         self.counters.refused(refusal);
         if refusal.is_before_joining() {
             log::debug!("member {id:x} has dialled before this member has joined a cluster");
-        } else if self.log_limiter.may_log(refusal.label(), id) {
+        } else if self.log_limiter.claim(refusal.label(), id) {
             // A member is busy while it starts, and knows no peers then. At other times it has reached a limit.
             let is_starting = *refusal == Refusal::Busy && id != 0 && self.peer(id).is_none();
             // The dialler may look for this member's predecessor, and warns itself if that lasts.
@@ -358,7 +358,7 @@ impl TransportState {
     pub(super) fn record_fault(&self, id: u64, error: &FrameError) {
         self.count_fault(error);
         match error.label() {
-            Some(label) if self.log_limiter.may_log(label, id) => {
+            Some(label) if self.log_limiter.claim(label, id) => {
                 log::warn!("ended a faulty connection with {}: {error}", self.name(id));
             }
             _ => log::debug!("a connection with {} has ended: {error}", self.name(id)),
@@ -371,8 +371,8 @@ impl TransportState {
         }
     }
 
-    pub(super) fn may_log(&self, label: &'static str, id: u64) -> bool {
-        self.log_limiter.may_log(label, id)
+    pub(super) fn claim_log_line(&self, label: &'static str, id: u64) -> bool {
+        self.log_limiter.claim(label, id)
     }
 
     /// Drops an envelope that is larger than a frame may be on either side, and can never be sent.
@@ -383,7 +383,7 @@ impl TransportState {
         });
         self.reporter.unreachable(id);
 
-        if self.log_limiter.may_log("too_large", id) {
+        if self.log_limiter.claim("too_large", id) {
             let bytes = envelope.content_len();
             let payloads = envelope.payloads.len();
             let FrameLimits { body: max_bytes, payloads: max_payloads } = limits;

@@ -188,7 +188,7 @@ impl Sender<'_> {
 
         self.window.rewind();
         self.shared.counters.peer(self.peer.id, |stats| stats.snapshots_resumed += 1);
-        if self.shared.may_log("snapshot_resumed", self.peer.id) {
+        if self.shared.claim_log_line("snapshot_resumed", self.peer.id) {
             let peer = self.peer;
             let offset = self.window.sent_offset();
             log::info!(

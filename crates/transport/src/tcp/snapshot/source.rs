@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::codec::ContentDigest;
 use crate::completion::SnapshotPermit;
-use crate::content::{END_TIMEOUT, has_extra_byte, read_source};
+use crate::content::{END_TIMEOUT, read_extra_byte, read_source};
 use crate::threads::Threads;
 use crate::{SnapshotEnvelope, SnapshotSendError};
 
@@ -122,7 +122,7 @@ impl ContentReader {
     fn read_piece(&mut self) -> Result<Piece, SnapshotSendError> {
         let declared = self.declared;
         let max_len = (declared - self.digest.len()).min(MAX_CHUNK);
-        if max_len == 0 && has_extra_byte(&mut self.content).map_err(SnapshotSendError::Content)? {
+        if max_len == 0 && read_extra_byte(&mut self.content).map_err(SnapshotSendError::Content)? {
             return Err(SnapshotSendError::WrongLength { declared, read: declared + 1 });
         }
 
