@@ -146,10 +146,11 @@ impl Judge {
                 self.complete(leader, reports, hosts, stage, &mut round);
             } else if let Some(busy) = busy_member(reports) {
                 round.wait_for(group, busy.host());
-            } else if let Some(best) = best_of(reports)
-                && self.knows_absent_members(best, reports, hosts, &mut round)?
-            {
-                self.revive(best, reports, hosts, obstacles.get(&group).copied(), &mut round);
+            } else if let Some(best) = best_of(reports) {
+                let must_wait = self.probe_absent_members(best, reports, hosts, &mut round)?;
+                if !must_wait {
+                    self.revive(best, reports, hosts, obstacles.get(&group).copied(), &mut round);
+                }
             }
         }
 
@@ -233,7 +234,7 @@ impl Judge {
         for leaver in leavers {
             // Voters that have left do not count towards a majority. A member on an unknown host is not an obstacle by
             // itself.
-            if !self.knows_absent_members(leaver, reports, hosts, round).unwrap_or(true) {
+            if self.probe_absent_members(leaver, reports, hosts, round).unwrap_or(false) {
                 return false;
             }
 
@@ -332,8 +333,9 @@ impl Judge {
         if has_present_majority { None } else { Some(host_of(absent)) }
     }
 
-    /// Whether the tombstones of all members without a report are known. If not, their hosts are probed.
-    fn knows_absent_members(
+    /// Probes the hosts of the members without a report, unless their tombstones are known. Returns whether the group
+    /// has to wait for answers.
+    fn probe_absent_members(
         &self,
         best: &Report,
         reports: &[Report],
@@ -350,7 +352,7 @@ impl Judge {
             .filter(|host| reports.iter().all(|report| report.host() != *host))
             .collect();
         if unprobed.is_empty() {
-            return Ok(true);
+            return Ok(false);
         }
 
         if let Some(&host) = unprobed.difference(hosts).next() {
@@ -361,7 +363,7 @@ impl Judge {
             round.order(host, best.group, Action::Probe, 0);
         }
         round.unsettled.push(best.group);
-        Ok(false)
+        Ok(true)
     }
 
     /// Takes the next step for a group without a leader.

@@ -21,6 +21,8 @@ use oarlock_raftnode::{
 };
 
 use super::fork_check::ForkChecked;
+use super::invitations::{Parent, Rival};
+use super::reservations::Offer;
 use super::table::{Claim, Entry, Groups, State};
 use crate::group::Attachment;
 use crate::journal::Kind;
@@ -327,29 +329,37 @@ impl<M: Machines> Claim<M> {
         if is_deleted && !may_vote {
             return Ok(());
         }
-        if self.has_rival(&cluster, from)? {
+
+        if self.settle_rivalry(&cluster, from)? == Rival::Stays {
             return Ok(());
         }
 
         let known = self.groups.table.read().get(&self.id).map(|entry| entry.group.member);
         let Some(earlier) = known else {
             self.groups.tell_ancestors_of_splits(&origin);
-            if !self.awaits_split(&origin) && self.groups.accepts(group, &descriptor) {
+
+            // The parent comes first, because the state machines reserve the keys that they accept.
+            let offer = match self.defer_to_parent(&origin) {
+                Parent::Awaited => Offer::Deferred,
+                Parent::NotAwaited => self.groups.offer_member(group, &descriptor),
+            };
+            if offer == Offer::Accepted {
                 return self.start_invited(group, cluster, &origin, is_deleted);
             }
+
             self.groups.tell_of_split(group, cluster.id(), from);
             self.groups.defer(self.id, from, member);
             return Ok(());
         };
 
         // Remove the earlier member first. The next invitation then starts its successor.
-        if cluster.is_removed(earlier)
+        let is_replaced = cluster.is_removed(earlier)
             && self.is_of(&cluster)
             && self.shares_history(&cluster)
-            && !self.groups.is_paused(self.id)
-            && self.may_be_replaced()
-        {
-            if proof.is_none_or(|proof| self.has_caught_up(&proof)) {
+            && !self.groups.is_paused(self.id);
+        // The checks come first, because the preparation may stop the member.
+        if is_replaced && self.prepare_replacement() {
+            if proof.is_none_or(|proof| self.catch_up(&proof)) {
                 return self.begin_removal();
             }
             if self.groups.runs(self.id) {
@@ -546,13 +556,13 @@ impl<M: Machines> Claim<M> {
         let machine = ForkChecked { machine, attachment };
         descriptor.changes_at(machine.applied_index()); // own data may have forked before this start
 
-        let takes_snapshot = Box::new(move |descriptor: Option<&[u8]>| {
-            host.upgrade().is_some_and(|groups| groups.takes_snapshot(group, descriptor))
+        let admit_snapshot = Box::new(move |descriptor: Option<&[u8]>| {
+            host.upgrade().is_some_and(|groups| groups.admit_snapshot(group, descriptor))
         });
         let commit = recovered.hard_state.commit;
         let scheduler = Arc::clone(&engine.scheduler);
         let log = store.reader();
-        let replica = Replica::new(group, commit, log, scheduler, takes_snapshot, |owner| {
+        let replica = Replica::new(group, commit, log, scheduler, admit_snapshot, |owner| {
             Endpoint::new(
                 group.id,
                 recovered.identity(),

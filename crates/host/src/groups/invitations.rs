@@ -23,6 +23,22 @@ use crate::{Error, Group, Machines, log};
 /// Invitations are dropped while this many long jobs are queued. Their senders repeat them.
 const MAX_WAITING_JOBS: usize = 4096;
 
+/// Whether an invited group has to wait for a split on this host.
+pub(super) enum Parent {
+    /// A local parent will create the group from its own data.
+    Awaited,
+    NotAwaited,
+}
+
+/// Whether this host keeps an invited child under its other id.
+#[derive(PartialEq, Eq)]
+pub(super) enum Rival {
+    /// The host must not help the invited group to a majority.
+    Stays,
+    /// The host has no rival, or has begun to remove it.
+    Gone,
+}
+
 /// Whether a child has committed an entry, which takes a majority.
 fn has_committed<R: Send + 'static>(child: &NodeHandle<R>) -> bool {
     child.vitals().commit > Group::FORK_INDEX
@@ -194,13 +210,13 @@ impl<M: Machines> Groups<M> {
 }
 
 impl<M: Machines> Claim<M> {
-    /// Whether a local parent will create this group from its own data by a split (H13).
-    pub(super) fn awaits_split(&self, origin: &Origin) -> bool {
+    /// Wakes a local parent that will create this group from its own data by a split, and counts the deferral (H13).
+    pub(super) fn defer_to_parent(&self, origin: &Origin) -> Parent {
         let is_behind = origin.split.is_some_and(|split| self.groups.has_yet_to_apply(split));
         let first = origin.creation.as_ref().map(|creation| creation.group);
         let first = first.filter(|first| *first != self.id);
         if !is_behind && !first.is_some_and(|first| self.groups.is_down(first)) {
-            return false;
+            return Parent::NotAwaited;
         }
 
         if let Some(parent) = origin.split.and_then(|split| self.groups.replica(split.parent)) {
@@ -210,18 +226,17 @@ impl<M: Machines> Claim<M> {
         let host = self.groups.engine.guard.host;
         let id = self.id;
         log::info!("host {host} defers group {id}, because its parent here has yet to split");
-        true
+        Parent::Awaited
     }
 
-    /// Whether this host has the same child under its other id, the *rival*. The host must then not help the invited
-    /// group to a majority (H14). Once the invited group has had a leader, the rival can never elect one, and is
-    /// removed. If the rival has had a leader, the `inviter` is told, because the rival's hellos may reach a different
-    /// group on the inviter's host.
-    pub(super) fn has_rival(&self, cluster: &Cluster, inviter: u64) -> Result<bool, Error> {
+    /// Decides between the invited group and the same child under its other id on this host, the *rival* (H14). Once
+    /// the invited group has had a leader, the rival can never elect one, and is removed. If the rival has had a
+    /// leader, the `inviter` is told, because the rival's hellos may reach a different group on the inviter's host.
+    pub(super) fn settle_rivalry(&self, cluster: &Cluster, inviter: u64) -> Result<Rival, Error> {
         let journal = self.groups.engine.guard.record.journal();
         let rival = journal.ids_of(cluster.id()).find(|id| *id != self.id);
         drop(journal);
-        let Some(rival) = rival else { return Ok(false) };
+        let Some(rival) = rival else { return Ok(Rival::Gone) };
 
         if let Ok(node) = self.groups.started_node(rival)
             && let winner = node.cluster()
@@ -236,16 +251,16 @@ impl<M: Machines> Claim<M> {
                 from: node.id(),
                 to: inviter,
             });
-            return Ok(true);
+            return Ok(Rival::Stays);
         }
 
         let Some(rival) = self.groups.try_claim(rival).filter(|_| has_had_leader(cluster)) else {
-            return Ok(true);
+            return Ok(Rival::Stays);
         };
         rival.resume_fork()?;
         if rival.is_of(cluster) {
             rival.begin_removal()?;
         }
-        Ok(false)
+        Ok(Rival::Gone)
     }
 }

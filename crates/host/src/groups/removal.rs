@@ -113,7 +113,8 @@ impl<M: Machines> Groups<M> {
     /// Records the decisions and completions that are due among these groups.
     fn record_steps(self: &Arc<Self>, ids: impl Iterator<Item = u64>) -> Result<(), Error> {
         let mut claims: Vec<_> = ids.filter_map(|id| self.try_claim(id)).collect();
-        claims.retain(|claim| claim.due(Step::Decide).is_none() || claim.may_be_replaced());
+        // Only a member whose removal is due may be stopped.
+        claims.retain(|claim| claim.due(Step::Decide).is_none() || claim.prepare_replacement());
         let decided: Vec<_> = claims.iter().filter_map(|claim| claim.due(Step::Decide)).collect();
         let completed: Vec<_> =
             claims.iter().filter_map(|claim| claim.due(Step::Complete)).collect();
@@ -213,10 +214,10 @@ impl<M: Machines> Claim<M> {
         table.get(&self.id).filter(|entry| entry.due_step() == Some(step)).map(|entry| entry.group)
     }
 
-    /// Whether the member may be destroyed just because its group has removed it. A member that may hold the only
-    /// copy of writes may not: it stays down until the application removes it (M20). A member in quarantine is stopped
-    /// first, so that its verdict can be read.
-    pub(super) fn may_be_replaced(&self) -> bool {
+    /// Stops a member in quarantine, so that its verdict can be read. Returns whether the member may be destroyed just
+    /// because its group has removed it. A member that may hold the only copy of writes may not: it stays down until
+    /// the application removes it (M20).
+    pub(super) fn prepare_replacement(&self) -> bool {
         let node = match self.groups.started_node(self.id) {
             Ok(node) if node.vitals().is_quarantined => Some(node),
             Err(Error::Down { .. }) => None,
@@ -239,9 +240,9 @@ impl<M: Machines> Claim<M> {
         false
     }
 
-    /// Whether the member has applied the entries that the proof in its successor's invitation covers (H13). A running
-    /// member starts applying them. A failed member keeps its data, because it may have failed at a split.
-    pub(super) fn has_caught_up(&self, proof: &Proof) -> bool {
+    /// Lets a running member apply the entries that the proof in its successor's invitation covers (H13). Returns
+    /// whether the member has applied them. A failed member keeps its data, because it may have failed at a split.
+    pub(super) fn catch_up(&self, proof: &Proof) -> bool {
         let has_caught_up = match self.groups.replica(self.id) {
             Some(replica) => replica.catch_up(proof),
             None => self.stopped_log().and_then(|store| store.state().ok()).is_some_and(|state| {

@@ -13,43 +13,51 @@ use super::table::{Groups, State};
 use crate::peers::{Note, Subject};
 use crate::{Error, Group, Machines, log};
 
+/// What became of a new member that was offered to this host.
+#[derive(PartialEq, Eq)]
+pub(super) enum Offer {
+    Accepted,
+    Deferred,
+}
+
 impl<M: Machines> Groups<M> {
-    pub(super) fn accepts(&self, group: GroupMember, descriptor: &[u8]) -> bool {
+    /// Offers a new member to the state machines, which reserve its keys if they accept it. A deferral is counted.
+    pub(super) fn offer_member(&self, group: GroupMember, descriptor: &[u8]) -> Offer {
         // Check the limit for descriptors from other hosts too, because the record stores accepted descriptors.
         let accepts = descriptor.len() <= Group::MAX_DESCRIPTOR
             && catch_unwind(AssertUnwindSafe(|| self.machines.accept(group.into(), descriptor)))
                 .unwrap_or(false);
-        if !accepts {
-            self.deferrals.fetch_add(1, Relaxed);
-            let id = group.id;
-            let bytes = descriptor.len();
-            log::info!(
-                "`accept` defers the new member of group {id}, whose descriptor has {bytes} bytes"
-            );
+        if accepts {
+            return Offer::Accepted;
         }
-        accepts
+
+        self.deferrals.fetch_add(1, Relaxed);
+        let id = group.id;
+        let bytes = descriptor.len();
+        log::info!(
+            "`accept` defers the new member of group {id}, whose descriptor has {bytes} bytes"
+        );
+        Offer::Deferred
     }
 
-    /// Whether a member accepts a snapshot. Only the first snapshot is checked, because later ones cover no keys beyond
-    /// the member's state.
-    pub(super) fn takes_snapshot(&self, group: GroupMember, descriptor: Option<&[u8]>) -> bool {
+    /// Reserves the keys of a member's snapshot, or returns `false` to refuse it. Only the first snapshot is checked,
+    /// because later ones cover no keys beyond the member's state.
+    pub(super) fn admit_snapshot(&self, group: GroupMember, descriptor: Option<&[u8]>) -> bool {
         let Ok(node) = self.started_node(group.id) else { return false };
         if node.vitals().applied > 0 {
             return true;
         }
 
-        match descriptor.filter(|descriptor| self.accepts(group, descriptor)) {
-            None => {
-                self.tell_of_split(group, node.cluster().id(), node.leader());
-                false
-            }
-            Some([]) => true,
-            Some(descriptor) => {
-                let recorded = self.engine.guard.record.reserve(group, descriptor);
-                self.reserved.lock().insert(group);
-                recorded.is_ok()
-            }
+        let offer = descriptor.map_or(Offer::Deferred, |keys| self.offer_member(group, keys));
+        if offer == Offer::Deferred {
+            self.tell_of_split(group, node.cluster().id(), node.leader());
+            return false;
         }
+
+        let Some(descriptor) = descriptor.filter(|keys| !keys.is_empty()) else { return true };
+        let recorded = self.engine.guard.record.reserve(group, descriptor);
+        self.reserved.lock().insert(group);
+        recorded.is_ok()
     }
 
     /// Tells the `peer` of a new member that the split which created a local descendant is committed. The peer's state
@@ -77,7 +85,8 @@ impl<M: Machines> Groups<M> {
             if matches!(self.node(group.id), Err(Error::Down { .. }))
                 && !self.needs_no_reservation(group)
             {
-                self.accepts(group, &descriptor); // a refusal means that the member has restored, and split since
+                // A refusal means that the member has restored, and split since.
+                self.offer_member(group, &descriptor);
             }
         }
     }

@@ -71,7 +71,7 @@ impl<M: Machines> Groups<M> {
         }
 
         let (round, last_round) = engine.scheduler.rounds.times(now);
-        let is_stuck = engine.watchdog.is_stalled(now, timing.tick);
+        let is_stuck = engine.watchdog.detect_stall(now, timing.tick);
         engine.links.beat(now, Health { is_stuck, round, last_round, is_slow: self.is_slow(now) });
         engine.router.wake_affected(&engine.links, wakes);
         engine.router.wake_dormant(

@@ -42,8 +42,8 @@ const OTHER_HISTORY: &str = "the group was bootstrapped twice, and the member th
 /// The member to which an endpoint belongs.
 pub(crate) trait Owner: Send + Sync {
     fn wake_for_pass(self: Arc<Self>);
-    /// Whether the member accepts a snapshot with this descriptor. The call may block.
-    fn takes_snapshot(&self, descriptor: Option<&[u8]>) -> bool;
+    /// Reserves the keys of a snapshot with this descriptor, or returns `false` to refuse it. The call may block.
+    fn admit_snapshot(&self, descriptor: Option<&[u8]>) -> bool;
     /// Whether `member` was removed, and is not an outgoing voter of a joint configuration (H4).
     fn is_gone(&self, member: u64) -> bool;
     /// The member's proof of commit, which covers its applied entries.

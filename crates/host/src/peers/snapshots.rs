@@ -226,7 +226,7 @@ impl Endpoint {
         if !self.is_admitted(from, session) {
             return Err(Refusal::UnknownMember);
         }
-        if !self.owner.upgrade().is_some_and(|owner| owner.takes_snapshot(descriptor.as_deref())) {
+        if !self.owner.upgrade().is_some_and(|owner| owner.admit_snapshot(descriptor.as_deref())) {
             return Err(Refusal::rejected(
                 "the group has forked since, or this host's state machines do not accept it yet",
             ));

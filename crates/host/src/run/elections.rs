@@ -85,11 +85,18 @@ enum Prospect {
     Query,
 }
 
+/// What a member does in its present pass.
+#[derive(PartialEq, Eq)]
+pub(super) enum Decision {
+    Campaign,
+    Wait,
+}
+
 /// One member's next attempt to find a leader.
 #[derive(Default)]
 pub(super) struct Candidacy {
     next: Option<(Prospect, Instant)>,
-    /// The member's term at the last call of `must_campaign`.
+    /// The member's term at the last call of `advance`.
     term: Option<u64>,
     /// The due time under which the member is queued for a slot.
     queued: Option<Instant>,
@@ -111,13 +118,14 @@ impl Candidacy {
         self.next = None;
     }
 
-    /// Whether the member is to campaign now.
-    pub(super) fn must_campaign(
+    /// Plans the member's next attempt, and begins it when it is due: sends the removal query, or takes a slot for the
+    /// campaign. The caller must start a campaign that is returned, because the attempt after it is already planned.
+    pub(super) fn advance(
         &mut self,
         replica: &Arc<Replica>,
         standing: &Standing<'_>,
         silent: &[u64],
-    ) -> bool {
+    ) -> Decision {
         let is_new_term =
             self.term.replace(standing.term).is_some_and(|term| term != standing.term);
         let elections = &replica.scheduler.elections;
@@ -132,7 +140,7 @@ impl Candidacy {
             self.next = None;
             self.is_eager &= standing.leader == 0;
             self.release(replica, true);
-            return false;
+            return Decision::Wait;
         }
 
         let own = replica.group.member;
@@ -170,7 +178,7 @@ impl Candidacy {
             self.release(replica, false);
         }
         if now < due {
-            return false;
+            return Decision::Wait;
         }
 
         if prospect == Prospect::Query {
@@ -180,14 +188,14 @@ impl Candidacy {
             self.has_slot = elections.take(replica, due, now + timeout);
             self.queued = (!self.has_slot).then_some(due);
             if !self.has_slot {
-                return false;
+                return Decision::Wait;
             }
         }
 
         self.release(replica, false);
         self.next = Some((prospect, now + self.pause(backs_off, timeout, attempt)));
         self.is_eager = false;
-        prospect == Prospect::Campaign
+        if prospect == Prospect::Campaign { Decision::Campaign } else { Decision::Wait }
     }
 
     /// The pause before the next attempt, with jitter. A voter without a majority `backs_off` with each query.

@@ -19,7 +19,7 @@ use oarlock_raftnode::{LogReader, NodeHandle};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::budget::Budgets;
-use super::elections::{Candidacy, Elections};
+use super::elections::{Candidacy, Decision, Elections};
 use super::mode::Mode;
 use super::turn::Turn;
 use super::watchdog::RoundTimer;
@@ -40,7 +40,7 @@ const BEHIND: usize = 32;
 const NEVER: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
 
 /// Decides whether a member accepts a snapshot with this descriptor.
-pub(crate) type TakesSnapshot = Box<dyn Fn(Option<&[u8]>) -> bool + Send + Sync>;
+pub(crate) type AdmitSnapshot = Box<dyn Fn(Option<&[u8]>) -> bool + Send + Sync>;
 
 /// The replicas that are woken and not yet queued, for each kind of task.
 type Woken = [Vec<Arc<Replica>>; 3];
@@ -174,7 +174,7 @@ pub(crate) struct Replica {
     first_commit: u64,
     pub(crate) log: Arc<dyn LogReader>,
     pub(super) scheduler: Arc<Scheduler>,
-    takes_snapshot: TakesSnapshot,
+    admit_snapshot: AdmitSnapshot,
     candidacy: Mutex<Candidacy>,
     /// Set before any work is queued.
     pub(super) node: OnceLock<Hosted>,
@@ -198,7 +198,7 @@ impl Replica {
         first_commit: u64,
         log: Arc<dyn LogReader>,
         scheduler: Arc<Scheduler>,
-        takes_snapshot: TakesSnapshot,
+        admit_snapshot: AdmitSnapshot,
         endpoint: impl FnOnce(Weak<dyn Owner>) -> Arc<Endpoint>,
     ) -> Arc<Self> {
         Arc::new_cyclic(|this: &Weak<Self>| {
@@ -217,7 +217,7 @@ impl Replica {
                 first_commit,
                 log,
                 scheduler,
-                takes_snapshot,
+                admit_snapshot,
                 candidacy: Mutex::default(),
                 node: OnceLock::new(),
                 runtime,
@@ -256,8 +256,8 @@ impl Replica {
 
     fn liveness(self: &Arc<Self>, standing: &Standing<'_>) -> Liveness {
         let mut liveness = self.endpoint.support(standing);
-        liveness.must_campaign =
-            self.candidacy.lock().must_campaign(self, standing, &liveness.silent);
+        let decision = self.candidacy.lock().advance(self, standing, &liveness.silent);
+        liveness.must_campaign = decision == Decision::Campaign;
         if due_removal(standing.cluster, self.group.member).is_some() {
             self.scheduler.successors.lock().insert(self.group.id);
         }
@@ -405,8 +405,8 @@ impl Owner for Replica {
         self.wake(Work::Pass);
     }
 
-    fn takes_snapshot(&self, descriptor: Option<&[u8]>) -> bool {
-        (self.takes_snapshot)(descriptor)
+    fn admit_snapshot(&self, descriptor: Option<&[u8]>) -> bool {
+        (self.admit_snapshot)(descriptor)
     }
 
     fn is_gone(&self, member: u64) -> bool {

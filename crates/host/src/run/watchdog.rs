@@ -23,8 +23,8 @@ impl Watchdog {
         self.0.lock().current.acquire()
     }
 
-    /// Whether a turn has lasted for a whole period.
-    pub(crate) fn is_stalled(&self, now: Instant, period: Duration) -> bool {
+    /// Returns whether a turn has lasted for a whole period. If none has, begins the next period when that is due.
+    pub(crate) fn detect_stall(&self, now: Instant, period: Duration) -> bool {
         let periods = &mut *self.0.lock();
         if periods.current_ends.is_some_and(|ends| now < ends) {
             return false;
