@@ -24,10 +24,7 @@ use crate::groups::Groups;
 
 /// A spare thread replaces a thread that has been in one turn for this long (H6).
 const PATIENCE: Duration = Duration::from_millis(100);
-/// The same limit for long jobs such as snapshots, which are slow by nature, and share a disk.
-const LONG_JOB_PATIENCE: Duration = Duration::from_secs(1);
 const MAX_SPARES: usize = 64;
-const MAX_LONG_JOB_SPARES: usize = 8;
 /// How long a shutdown waits to join the threads. Threads that hang are detached.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -35,12 +32,65 @@ const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// closed.
 type Serve = Arc<dyn Fn(&dyn Fn()) -> bool + Send + Sync>;
 
-/// Threads that serve one queue.
-struct Pool {
+/// What the threads of a pool do, and when they are replaced.
+struct Duty {
     name: &'static str,
-    serve: Serve,
+    /// How long a turn may last before a spare replaces its thread, and the maximum number of spares.
     patience: Duration,
     spares: usize,
+    /// Waits for work. Returns `false` when the queue is closed.
+    wait: fn(&Engine) -> bool,
+    turn: fn(&Engine) -> bool,
+}
+
+const WORKER: Duty = Duty {
+    name: "oarlock-worker",
+    patience: Duration::MAX,
+    spares: 0,
+    wait: |engine| engine.scheduler.queue(Work::Pass).wait(PASSES_PER_TURN),
+    turn: Engine::pass,
+};
+
+const WRITER: Duty = Duty {
+    name: "oarlock-writer",
+    patience: Duration::MAX,
+    spares: 0,
+    wait: |engine| engine.scheduler.queue(Work::Write).wait(1),
+    turn: |engine| {
+        let mut round = Round::default();
+        engine.write(&mut round) && engine.sync(&mut round)
+    },
+};
+
+const APPLY: Duty = Duty {
+    name: "oarlock-apply",
+    patience: PATIENCE,
+    spares: MAX_SPARES,
+    wait: |engine| engine.scheduler.queue(Work::Apply).wait(1),
+    turn: |engine| engine.apply(|_| true),
+};
+
+const JOB: Duty = Duty {
+    name: "oarlock-job",
+    patience: PATIENCE,
+    spares: MAX_SPARES,
+    wait: |engine| engine.jobs.short.wait(1),
+    turn: |engine| run_job(&engine.jobs.short),
+};
+
+const LONG_JOB: Duty = Duty {
+    name: "oarlock-long-job",
+    // Long jobs such as snapshots are slow by nature, and share a disk.
+    patience: Duration::from_secs(1),
+    spares: 8,
+    wait: |engine| engine.jobs.long.wait(1),
+    turn: |engine| run_job(&engine.jobs.long),
+};
+
+/// Threads that serve one queue.
+struct Pool {
+    duty: Duty,
+    serve: Serve,
     threads: Vec<PoolThread>,
 }
 
@@ -64,7 +114,7 @@ impl Pool {
         let serve = Arc::clone(&self.serve);
         let activity = Arc::<Activity>::default();
         let own = Arc::clone(&activity);
-        let handle = thread::Builder::new().name(self.name.into()).spawn(move || {
+        let handle = thread::Builder::new().name(self.duty.name.into()).spawn(move || {
             let count = || _ = own.turns.fetch_add(1, Relaxed);
             while !own.is_replaced.load(Relaxed) && serve(&count) {
                 count();
@@ -86,10 +136,10 @@ impl Pool {
             let turn = activity.turns.load(Relaxed);
             if turn != seen.0 || turn % 2 == 0 {
                 *seen = (turn, now);
-            } else if now - seen.1 >= self.patience && !activity.is_replaced.load(Relaxed) {
+            } else if now - seen.1 >= self.duty.patience && !activity.is_replaced.load(Relaxed) {
                 let activity = Arc::clone(activity);
                 // If no thread can be started, the next tick tries again.
-                let is_replaced = self.stuck() < self.spares && self.spawn().is_ok();
+                let is_replaced = self.stuck() < self.duty.spares && self.spawn().is_ok();
                 activity.is_replaced.store(is_replaced, Relaxed);
             }
         }
@@ -112,67 +162,21 @@ impl Threads {
         workers: usize,
         grain: Duration,
     ) -> io::Result<()> {
-        let fixed = (Duration::MAX, 0);
-        let elastic = (PATIENCE, MAX_SPARES);
-        let slow = (LONG_JOB_PATIENCE, MAX_LONG_JOB_SPARES);
-
-        self.start_pool(
-            groups,
-            "oarlock-worker",
-            workers,
-            fixed,
-            |engine| engine.scheduler.queue(Work::Pass).wait(PASSES_PER_TURN),
-            Engine::pass,
-        )?;
-        self.start_pool(
-            groups,
-            "oarlock-writer",
-            1,
-            fixed,
-            |engine| engine.scheduler.queue(Work::Write).wait(1),
-            |engine| {
-                let mut round = Round::default();
-                engine.write(&mut round) && engine.sync(&mut round)
-            },
-        )?;
-        self.start_pool(
-            groups,
-            "oarlock-apply",
-            workers,
-            elastic,
-            |engine| engine.scheduler.queue(Work::Apply).wait(1),
-            |engine| engine.apply(|_| true),
-        )?;
-        self.start_pool(
-            groups,
-            "oarlock-job",
-            2,
-            elastic,
-            |engine| engine.jobs.short.wait(1),
-            |engine| run_job(&engine.jobs.short),
-        )?;
-        self.start_pool(
-            groups,
-            "oarlock-long-job",
-            2,
-            slow,
-            |engine| engine.jobs.long.wait(1),
-            |engine| run_job(&engine.jobs.long),
-        )?;
-
+        self.start_pool(groups, WORKER, workers)?;
+        self.start_pool(groups, WRITER, 1)?;
+        self.start_pool(groups, APPLY, workers)?;
+        self.start_pool(groups, JOB, 2)?;
+        self.start_pool(groups, LONG_JOB, 2)?;
         self.start_timer(groups, grain)
     }
 
-    /// Starts `size` threads, each of which runs a `turn` whenever `wait` returns `true`.
     fn start_pool<M: Machines>(
         &self,
         groups: &Arc<Groups<M>>,
-        name: &'static str,
+        duty: Duty,
         size: usize,
-        (patience, spares): (Duration, usize),
-        wait: fn(&Engine) -> bool,
-        turn: fn(&Engine) -> bool,
     ) -> io::Result<()> {
+        let Duty { wait, turn, .. } = duty;
         let groups = Arc::clone(groups);
         let serve = Arc::new(move |begin: &dyn Fn()| {
             let is_open = wait(&groups.engine);
@@ -186,7 +190,7 @@ impl Threads {
 
         // The pool is kept after an error too, so that the shutdown joins the threads that did start.
         let mut pools = self.pools.lock();
-        let mut pool = Pool { name, serve, patience, spares, threads: Vec::new() };
+        let mut pool = Pool { duty, serve, threads: Vec::new() };
         let spawned = (0..size).try_for_each(|_| pool.spawn());
         pools.push(pool);
         spawned

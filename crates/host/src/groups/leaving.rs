@@ -120,10 +120,13 @@ impl<M: Machines> Groups<M> {
                 .started_member(id)
                 .is_some_and(|(node, replica)| is_alone_and_done(&node, &replica));
         let member = self.table.read().get(&id).map(|entry| entry.group.member);
-        let identity = member.zip(claim.cluster_id());
-        let Some((member, cluster)) = identity.filter(|_| stays) else {
+        let cluster = claim.cluster_id();
+
+        // A member with nothing more to apply is destroyed at once.
+        if !stays {
             return claim.begin_removal();
-        };
+        }
+        let (Some(member), Some(cluster)) = (member, cluster) else { return claim.begin_removal() };
 
         self.engine.guard.record.add_durably(vec![Kind::Leaving(member).about(id, cluster)])?;
         claim.begin_leaving();
