@@ -10,60 +10,22 @@ use std::time::{Duration, Instant};
 
 use oarlock_host_core::members::host_of;
 use oarlock_raftnode::hosted::pending;
-use oarlock_raftnode::membership::{Cluster, History, quorum};
+use oarlock_raftnode::membership::{Cluster, History};
 use oarlock_raftnode::{NodeHandle, Pending};
 
+use super::deletions::{Key, Order, Visit};
 use super::table::Groups;
 use crate::journal::{Hosts, Kind, is_of_history};
 use crate::peers::{Attachments, Endpoint, Note, Subject};
 use crate::run::Replica;
 use crate::{Error, Machines, log};
 
-/// The maximum number of deletions that wait to be recorded. Further ones are dropped, and their senders repeat them.
-const MAX_UNRECORDED: usize = 16_384;
-/// The maximum number of deletions that one visit repeats.
-const MAX_PER_VISIT: usize = 1024;
 /// The maximum backoff between two resends of a deletion while its caller waits.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
-pub(super) struct Deletions {
-    /// The deletions that wait to be recorded, each with its group's hosts. One job records them together.
-    unrecorded: Vec<(Note, Vec<u32>)>,
-    has_job: bool,
-    /// The deletions that were requested on this host, by group and cluster id.
-    orders: BTreeMap<(u64, u64), Order>,
-    /// The key of the order with which the next visit begins.
-    next: (u64, u64),
-}
-
-#[derive(Clone, Default)]
-struct Order {
-    /// The history id of the local member; 0 for none.
-    history: u64,
-    confirmed: BTreeSet<u32>,
-}
-
-impl Order {
-    /// The hosts for which the caller waits.
-    fn awaited(&self, members: &Cluster, own: u32, linked: &[u32]) -> Vec<u32> {
-        let is_confirmed = quorum::has_majority(members.voters(), |voter| {
-            self.confirmed.contains(&host_of(voter.id))
-        });
-        // A member with a history id ignores a deletion without one. So a majority must confirm such a deletion.
-        let is_sure = self.history != 0 || is_confirmed;
-
-        let hosts = members.members().map(|member| host_of(member.id));
-        let hosts: BTreeSet<_> =
-            hosts.filter(|host| !is_sure || linked.contains(host)).chain([own]).collect();
-        hosts.difference(&self.confirmed).copied().collect()
-    }
-}
-
 /// A pending call of `Host::remove_everywhere`.
 struct DeletionCall<R> {
-    /// The group and its cluster id.
-    key: (u64, u64),
+    key: Key,
     node: NodeHandle<R>,
     endpoint: Arc<Endpoint>,
     replica: Weak<Replica>,
@@ -85,7 +47,7 @@ impl<R: Send + 'static> DeletionCall<R> {
         now: Instant,
     ) -> Option<Result<(), Error>> {
         let confirmations =
-            groups.deletions.lock().orders.get(&self.key).map(|order| order.confirmed.len());
+            groups.deletions.lock().order(self.key).map(|order| order.confirmed.len());
         let has_news = confirmations != self.confirmations;
         self.confirmations = confirmations;
         if !has_news && now < self.next_send.min(self.deadline) {
@@ -96,10 +58,7 @@ impl<R: Send + 'static> DeletionCall<R> {
             .history
             .or_else(|| self.endpoint.history())
             .or_else(|| self.node.cluster().history());
-        let order = groups.deletions.lock().orders.get_mut(&self.key).map(|order| {
-            order.history = self.history.map_or(order.history, |history| history.id);
-            order.clone()
-        });
+        let order = groups.deletions.lock().note_history(self.key, self.history);
         let linked = groups.engine.links.linked();
         if self.members.is_none() && !self.is_replaying() {
             self.members = Some(self.node.cluster());
@@ -167,7 +126,7 @@ impl<M: Machines> Groups<M> {
             pause: self.engine.links.timing.retry(),
             deadline: self.after(timeout),
         };
-        self.deletions.lock().orders.entry(key).or_default();
+        self.deletions.lock().add_order(key);
 
         let mut resolver = Some(resolver);
         self.register_call(move |groups, now| {
@@ -181,8 +140,8 @@ impl<M: Machines> Groups<M> {
     }
 
     /// Sends the deletion to this host and to the `linked` hosts, except those that have confirmed it.
-    fn send_order(self: &Arc<Self>, key @ (group, cluster): (u64, u64), linked: &[u32]) {
-        let Some(order) = self.deletions.lock().orders.get(&key).cloned() else { return };
+    fn send_order(self: &Arc<Self>, key @ (group, cluster): Key, linked: &[u32]) {
+        let Some(order) = self.deletions.lock().order(key).cloned() else { return };
         let recorded = self.engine.guard.record.journal().deletions(group, cluster).max();
         let history = if order.history == 0 { recorded.unwrap_or(0) } else { order.history };
 
@@ -231,7 +190,7 @@ impl<M: Machines> Groups<M> {
         }
         drop(journal);
 
-        self.deletions.lock().orders = orders;
+        self.deletions.lock().set_orders(orders);
     }
 
     /// Resends some deletions. Once all linked hosts have confirmed a deletion, the journal records which hosts have
@@ -241,27 +200,7 @@ impl<M: Machines> Groups<M> {
         let hosts = self.confirming_hosts();
         let linked = links.linked();
         let own = self.engine.guard.host;
-        let mut due = Vec::new();
-        let mut settled = Vec::new();
-
-        {
-            let Deletions { orders, next, .. } = &mut *self.deletions.lock();
-            let mut visits = orders.range(*next..);
-            for (&key, order) in visits.by_ref().take(MAX_PER_VISIT) {
-                let ids = Vec::from_iter(
-                    hosts.iter().copied().filter(|host| !order.confirmed.contains(host)),
-                );
-                if ids.iter().any(|host| *host == own || linked.contains(host)) {
-                    due.push(key);
-                } else {
-                    settled.push((key, ids));
-                }
-            }
-            *next = visits.next().map(|(key, _)| *key).unwrap_or_default();
-            for (key, _) in settled.iter().filter(|(_, ids)| ids.is_empty()) {
-                orders.remove(key);
-            }
-        }
+        let Visit { due, settled } = self.deletions.lock().visit(&hosts, own, &linked);
 
         let _delay = (!due.is_empty()).then(|| links.delay_flush());
         for key in due {
@@ -272,7 +211,7 @@ impl<M: Machines> Groups<M> {
     }
 
     /// Records which hosts have yet to confirm each of these deletions, or that none has to.
-    fn record_unconfirmed(&self, deletions: Vec<((u64, u64), Vec<u32>)>) {
+    fn record_unconfirmed(&self, deletions: Vec<(Key, Vec<u32>)>) {
         let mut facts = Vec::new();
         let journal = self.engine.guard.record.journal();
         for (key @ (group, cluster), ids) in deletions {
@@ -323,9 +262,7 @@ impl<M: Machines> Groups<M> {
             Subject::Query => self.answer_query(note),
             Subject::Delete | Subject::Deleted => self.queue_deletion(note, hosts),
             Subject::Confirmed => {
-                if let Some(order) = self.deletions.lock().orders.get_mut(&(group, cluster)) {
-                    order.confirmed.insert(host_of(note.from));
-                }
+                self.deletions.lock().confirm((group, cluster), host_of(note.from));
             }
             Subject::Leaving => self.answer_leaver(note, proof),
             Subject::LeavingDeleted => {
@@ -365,31 +302,22 @@ impl<M: Machines> Groups<M> {
             return;
         }
 
-        let mut deletions = self.deletions.lock();
-        if deletions.unrecorded.len() < MAX_UNRECORDED {
-            deletions.unrecorded.push((note, hosts));
+        let needs_job = self.deletions.lock().queue(note, hosts);
+        if needs_job {
+            let groups = Arc::clone(self);
+            self.engine.jobs.short.push(Box::new(move || groups.record_queued_deletions()));
         }
-        if deletions.has_job {
-            return;
-        }
-        deletions.has_job = true;
-        drop(deletions);
-
-        let groups = Arc::clone(self);
-        self.engine.jobs.short.push(Box::new(move || {
-            while let Some(notes) = groups.next_deletions() {
-                if let Err(error) = groups.record_deletions(&notes) {
-                    let host = groups.engine.guard.host;
-                    log::warn!("host {host} cannot record the deletion of groups yet: {error:?}");
-                }
-            }
-        }));
     }
 
-    fn next_deletions(&self) -> Option<Vec<(Note, Vec<u32>)>> {
-        let Deletions { unrecorded, has_job, .. } = &mut *self.deletions.lock();
-        *has_job = !unrecorded.is_empty();
-        has_job.then(|| std::mem::take(unrecorded))
+    fn record_queued_deletions(self: &Arc<Self>) {
+        loop {
+            // A `while let` would hold the lock during the sync, and `record_deletions` takes it again.
+            let Some(notes) = self.deletions.lock().take_unrecorded() else { return };
+            if let Err(error) = self.record_deletions(&notes) {
+                let host = self.engine.guard.host;
+                log::warn!("host {host} cannot record the deletion of groups yet: {error:?}");
+            }
+        }
     }
 
     /// Records these deletions with one sync, begins the removal of their members, and sends the confirmations.

@@ -7,7 +7,7 @@
 //! A group can never have a majority again if too many voters are gone, belong to another history, or are on hosts that
 //! are not listed. The member then applies what it knows to be committed, and leaves.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -16,8 +16,9 @@ use oarlock_host_core::origin::Origin;
 use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::bootstrap::BootError;
 use oarlock_raftnode::membership::quorum;
-use oarlock_raftnode::{NodeEnd, NodeHandle, Pending, ReadError};
+use oarlock_raftnode::{NodeEnd, NodeHandle};
 
+use super::leavers::Leaver;
 use super::table::{Claim, Entry, Groups, State};
 use crate::journal::{Fact, Kind};
 use crate::machines::Output;
@@ -25,8 +26,6 @@ use crate::peers::{Note, Subject};
 use crate::run::Replica;
 use crate::{Awaited, Error, Group, Machines, RemovedMember, log};
 
-/// The maximum number of members that one visit looks at.
-const MAX_PER_VISIT: usize = 4096;
 /// How many times a leaving member queries its peers if one of them runs a release without proofs. Such a peer relies
 /// on its `Needed` answer arriving, and sends the same number of queries itself.
 const QUESTIONS_BESIDE_EARLIER_RELEASE: u32 = 3;
@@ -34,40 +33,6 @@ const QUESTIONS_BESIDE_EARLIER_RELEASE: u32 = 3;
 const WARN_VISITS: u32 = 60;
 /// After the warning, a member queries its peers only once in this many visits.
 const SLOW_VISITS: u32 = 5;
-
-#[derive(Default)]
-pub(super) struct Leavers {
-    pub(super) members: BTreeMap<u64, Leaver>,
-    /// The group with which the next visit begins.
-    next: u64,
-}
-
-#[derive(Default)]
-pub(super) struct Leaver {
-    visits: u32,
-    /// Whether the group was deleted when this wait began.
-    is_deleted: bool,
-    /// The number of visits in which the member has queried its peers.
-    questions: u32,
-    /// The pending read index request, and the index that the first successful request returned.
-    read: Option<Pending<u64, ReadError>>,
-    read_index: Option<u64>,
-    /// The highest index in the member's log that a proof has shown to be committed.
-    covered: u64,
-    /// The most advanced final proof received from the host of a destroyed peer.
-    final_proof: Option<Proof>,
-    /// The peers whose last answer was `Gone`, and those whose last answer was `Needed`.
-    gone: BTreeSet<u64>,
-    needed_by: BTreeSet<u64>,
-}
-
-impl Leaver {
-    /// Whether the member knows which of its entries were committed before its removal.
-    fn knows_commits(&self, replica: &Replica) -> bool {
-        self.read_index.is_some()
-            || self.final_proof.as_ref().is_some_and(|proof| replica.is_decided_by(proof))
-    }
-}
 
 /// Whether this member is the group's only one, and has applied its whole log.
 fn is_alone_and_done<R: Send + 'static>(node: &NodeHandle<R>, replica: &Replica) -> bool {
@@ -150,7 +115,7 @@ impl<M: Machines> Groups<M> {
     }
 
     pub(crate) fn removed_members(&self) -> Vec<RemovedMember> {
-        let ids = Vec::from_iter(self.leavers.read().members.keys().copied());
+        let ids = self.leavers.read().ids();
         ids.into_iter().filter_map(|id| self.removed_member(id)).collect()
     }
 
@@ -161,7 +126,7 @@ impl<M: Machines> Groups<M> {
 
     /// The groups whose leaving member has ended, or did not start.
     pub(super) fn failed_leavers(&self) -> Vec<u64> {
-        let mut ids = Vec::from_iter(self.leavers.read().members.keys().copied());
+        let mut ids = self.leavers.read().ids();
         ids.retain(|id| match self.started_node(*id) {
             Ok(node) => node.end().is_some_and(|end| !matches!(end, NodeEnd::Removed)),
             Err(error) => matches!(error, Error::Down { .. }),
@@ -174,7 +139,7 @@ impl<M: Machines> Groups<M> {
     }
 
     pub(super) fn is_leaving(&self, id: u64) -> bool {
-        self.leavers.read().members.contains_key(&id)
+        self.leavers.read().get(id).is_some()
     }
 
     /// Hides the members that the journal lists as leaving. Call it after the members have started.
@@ -211,7 +176,7 @@ impl<M: Machines> Groups<M> {
 
         let earlier = self.voters_that_need_a_majority(id);
         let leavers = self.leavers.read();
-        let leaver = leavers.members.get(&id)?;
+        let leaver = leavers.get(id)?;
         let vitals = node.vitals();
         // A member in quarantine, or one that has ended, makes no progress by itself.
         let obstacle = if vitals.is_quarantined {
@@ -220,9 +185,8 @@ impl<M: Machines> Groups<M> {
             has_ended.then_some(Awaited::Restart)
         };
 
-        // The group may keep committing without this member, so the member applies only up to its read index.
-        let known = leaver.read_index.filter(|_| !has_ended).unwrap_or(vitals.commit);
-        if vitals.applied < known.max(leaver.covered).min(replica.log.last_index()) {
+        let to_apply = leaver.index_to_apply(vitals.commit, has_ended);
+        if vitals.applied < to_apply.min(replica.log.last_index()) {
             return obstacle.or(Some(Awaited::Apply));
         }
 
@@ -230,7 +194,7 @@ impl<M: Machines> Groups<M> {
         // A lost peer counts as gone only once the log is applied, so that a rescue destroys no unapplied entries
         // (H18).
         let is_gone = |member: u64| {
-            leaver.gone.contains(&member)
+            leaver.gone().contains(&member)
                 || !self.engine.links.contains(host_of(member))
                 || (has_applied_log && self.engine.guard.record.is_lost(host_of(member)))
         };
@@ -250,7 +214,7 @@ impl<M: Machines> Groups<M> {
         }
 
         let hosts =
-            hosts_of(leaver.needed_by.iter().copied().chain(earlier).filter(|id| !is_gone(*id)));
+            hosts_of(leaver.needed_by().iter().copied().chain(earlier).filter(|id| !is_gone(*id)));
         (may_have_majority && !hosts.is_empty()).then_some(Awaited::EarlierRelease { hosts })
     }
 
@@ -279,22 +243,14 @@ impl<M: Machines> Groups<M> {
 
         // A query from an earlier visit has given the peers one visit interval to answer with their proofs.
         let least = if is_mixed { QUESTIONS_BESIDE_EARLIER_RELEASE } else { 1 };
-        let has_asked =
-            self.leavers.read().members.get(&id).is_some_and(|own| own.questions >= least);
+        let has_asked = self.leavers.read().get(id).is_some_and(|own| own.questions() >= least);
         has_asked && self.awaited(id).is_none()
     }
 
     /// Queues the removal of the members that may leave. Each visited member also requests a read index, and queries
     /// its peers.
     pub(super) fn advance_leavers(self: &Arc<Self>) {
-        let ids: Vec<u64> = {
-            let Leavers { members, next } = &mut *self.leavers.write();
-            let mut due = members.range(*next..).map(|(id, _)| *id);
-            let ids = due.by_ref().take(MAX_PER_VISIT).collect();
-            *next = due.next().unwrap_or(0);
-            ids
-        };
-
+        let ids = self.leavers.write().visit();
         let _delay = (!ids.is_empty()).then(|| self.engine.links.delay_flush());
         let mut ready = Vec::new();
         for id in ids {
@@ -324,13 +280,7 @@ impl<M: Machines> Groups<M> {
 
     /// Polls a leaving member's read index request, and retries the request until it succeeds.
     fn advance_read(&self, id: u64) {
-        let is_due = self.leavers.write().members.get_mut(&id).is_some_and(|leaver| {
-            if let Some(read) = leaver.read.take_if(|read| read.is_ready()) {
-                leaver.read_index = leaver.read_index.or(read.wait().ok());
-            }
-            leaver.read.is_none() && leaver.read_index.is_none()
-        });
-
+        let is_due = self.leavers.write().get_mut(id).is_some_and(Leaver::poll_read);
         let Some((node, replica)) = self.started_member(id).filter(|_| is_due) else { return };
         if node.leader() == 0 {
             // A waiting read would exempt the member from the limit on elections (H8).
@@ -338,8 +288,8 @@ impl<M: Machines> Groups<M> {
         }
 
         let read = node.read_index();
-        if let Some(leaver) = self.leavers.write().members.get_mut(&id) {
-            leaver.read = Some(read);
+        if let Some(leaver) = self.leavers.write().get_mut(id) {
+            leaver.begin_read(read);
         }
     }
 
@@ -347,7 +297,7 @@ impl<M: Machines> Groups<M> {
     /// hosts of a deleted group would not start those voters otherwise.
     fn invite_absent_voters(&self, id: u64) {
         let Some(replica) = self.replica(id) else { return };
-        let gone = self.leavers.read().members.get(&id).map(|leaver| leaver.gone.clone());
+        let gone = self.leavers.read().get(id).map(|leaver| leaver.gone().clone());
         let gone = gone.unwrap_or_default();
 
         let needs_votes = !gone.is_empty()
@@ -362,10 +312,7 @@ impl<M: Machines> Groups<M> {
     }
 
     fn count_visit(&self, id: u64) -> u32 {
-        let visits = self.leavers.write().members.get_mut(&id).map(|leaver| {
-            leaver.visits = leaver.visits.saturating_add(1);
-            leaver.visits
-        });
+        let visits = self.leavers.write().get_mut(id).map(Leaver::count_visit);
         if visits == Some(WARN_VISITS)
             && let Some(awaited) = self.awaited(id)
         {
@@ -405,8 +352,8 @@ impl<M: Machines> Groups<M> {
         for to in peers.into_iter().filter(|id| *id != from) {
             self.engine.links.send_note_with(Note { to, ..note }, Some(proof.clone()));
         }
-        if let Some(leaver) = self.leavers.write().members.get_mut(&group) {
-            leaver.questions = leaver.questions.saturating_add(1);
+        if let Some(leaver) = self.leavers.write().get_mut(group) {
+            leaver.count_question();
         }
     }
 
@@ -448,8 +395,8 @@ impl<M: Machines> Groups<M> {
             let host = host_of(*id);
             record.lacks_proofs(host) && self.engine.links.contains(host) && !record.is_lost(host)
         });
-        if let Some(leaver) = self.leavers.read().members.get(&parent) {
-            voters.retain(|id| !leaver.gone.contains(id));
+        if let Some(leaver) = self.leavers.read().get(parent) {
+            voters.retain(|id| !leaver.gone().contains(id));
         }
 
         if voters.is_empty() {
@@ -468,7 +415,7 @@ impl<M: Machines> Groups<M> {
         if node.end().is_some() {
             return replica.unapplied() > 0;
         }
-        !self.leavers.read().members.get(&id).is_some_and(|leaver| leaver.knows_commits(&replica))
+        !self.leavers.read().get(id).is_some_and(|leaver| leaver.knows_commits(&replica))
     }
 
     /// Handles a peer's answer to a leaving member. First pass the answer's proof to [`hear_proof`](Self::hear_proof).
@@ -480,14 +427,8 @@ impl<M: Machines> Groups<M> {
             return;
         }
 
-        let mut leavers = self.leavers.write();
-        let Some(leaver) = leavers.members.get_mut(&group) else { return };
-        leaver.gone.remove(&from);
-        leaver.needed_by.remove(&from);
-        match subject {
-            Subject::Gone => _ = leaver.gone.insert(from),
-            Subject::Needed => _ = leaver.needed_by.insert(from),
-            _ => {}
+        if let Some(leaver) = self.leavers.write().get_mut(group) {
+            leaver.hear_answer(from, subject);
         }
     }
 
@@ -499,13 +440,8 @@ impl<M: Machines> Groups<M> {
         }
         let covered = replica.commit_covered(proof);
 
-        if let Some(leaver) = self.leavers.write().members.get_mut(&group) {
-            leaver.covered = leaver.covered.max(covered);
-            let is_final = proof.is_final && (proof.follows_deletion || !leaver.is_deleted);
-            if is_final && leaver.final_proof.as_ref().is_none_or(|known| known.end() < proof.end())
-            {
-                leaver.final_proof = Some(proof.clone());
-            }
+        if let Some(leaver) = self.leavers.write().get_mut(group) {
+            leaver.hear_proof(proof, covered);
         }
     }
 
@@ -521,14 +457,8 @@ impl<M: Machines> Groups<M> {
     pub(super) fn proof_to_keep(&self, id: u64) -> Option<Fact> {
         let (node, replica) = self.started_member(id)?;
         let mut proof = replica.proof();
-        if let Some(leaver) = self.leavers.read().members.get(&id) {
-            proof.is_final = leaver.read_index.is_some_and(|index| index <= proof.end().0);
-            proof.follows_deletion = proof.is_final && leaver.is_deleted;
-            if let Some(heard) =
-                leaver.final_proof.as_ref().filter(|heard| heard.end() >= proof.end())
-            {
-                proof.clone_from(heard);
-            }
+        if let Some(leaver) = self.leavers.read().get(id) {
+            leaver.finish_proof(&mut proof);
         }
 
         let cluster = node.cluster();
@@ -553,7 +483,6 @@ impl<M: Machines> Claim<M> {
 
     /// Hides the group's member from the application. The member need not have started yet.
     pub(super) fn hide(&self, is_deleted: bool) {
-        let leaver = Leaver { is_deleted, ..Leaver::default() };
-        self.groups.leavers.write().members.insert(self.id, leaver);
+        self.groups.leavers.write().begin(self.id, is_deleted);
     }
 }

@@ -7,6 +7,7 @@ mod boot;
 pub(crate) use boot::Founding;
 
 mod deletion;
+mod deletions;
 mod drain;
 mod fork;
 mod fork_check;
@@ -17,6 +18,7 @@ pub(crate) use hold::adopt_copy;
 
 mod inspect;
 mod invitations;
+mod leavers;
 mod leaving;
 mod log_space;
 mod moves;

@@ -201,7 +201,7 @@ impl<M: Machines> Groups<M> {
 
         drop(node.map(|node| node.request_shutdown(Duration::ZERO)));
         self.set(group.id, Some(Entry { group, state: State::Removing(removal(replica)) }));
-        self.leavers.write().members.remove(&group.id);
+        self.leavers.write().remove(group.id);
         self.collisions.lock().remove(&group.id);
         self.engine.scheduler.unsettled.lock().insert(group.id);
     }
