@@ -27,11 +27,19 @@ use std::sync::Arc;
 
 use oarlock_logstore::{LogError, SnapshotMark, convert};
 use oarlock_wire::{SnapshotHead, is_command};
-use raft::StateRole;
-use raft::eraftpb::{Entry, HardState, Snapshot};
+use raft::eraftpb::{Entry, HardState, Message, Snapshot};
+use raft::{Ready, StateRole};
 
 use super::{Core, batches};
 use crate::effects::{AfterPersist, ApplyStage, Effects, Now, Persist, Restore, RoleChange};
+
+/// The messages of a Ready, by when they may leave.
+struct Outgoing {
+    /// A leader's messages, which leave while it writes (O4).
+    early: Vec<Message>,
+    /// These wait until raft-rs has heard of the write (O7, O16).
+    after_write: Vec<Message>,
+}
 
 /// # Effects, applying and events
 impl Core {
@@ -56,70 +64,39 @@ impl Core {
         self.on_ready().map(Some)
     }
 
+    /// Divides the next Ready into its stages: what to do now, what to write, what waits for that, and what to apply.
     fn on_ready(&mut self) -> Result<Effects, LogError> {
-        // raft-rs reads one committed entry even with a limit of zero bytes, and a read that hangs would stop the
-        // heartbeats. So the view answers with a stand-in for the last committed entry.
-        self.raw.mut_store().set_building_ready(true);
-        let (mut ready, entries) = batches::take_ready(&mut self.raw);
-        self.raw.mut_store().set_building_ready(false);
-        self.inflight.taken();
-
+        let (mut ready, entries) = self.take_ready();
         let number = ready.number();
-        let mut now = Now { role: self.role_change(), ..Now::default() }; // the role comes first (O1)
-        now.reads = self.reads.confirmed(&ready.take_read_states()); // the last read state is enough (O2, O24)
+        let role = self.role_change(); // the role comes first (O1)
+        let reads = self.reads.confirmed(&ready.take_read_states()); // the last read state is enough (O2, O24)
 
         let committed = ready.take_committed_entries(); // only a stand-in for the last committed entry
         assert!(!must_persist_before_apply(&committed, self.pipeline.durable_index())); // only durable entries (O3)
         assert!(!should_wait_wal_sync(&entries, &committed), "raft 0.7 never asks for this");
+        let last_committed = committed.last().map(|entry| entry.index);
 
-        let snapshot = ready.snapshot();
-        assert!(snapshot.is_empty() || self.may_install(), "installed amidst other work (O17)");
-        let install = (!snapshot.is_empty()).then(|| mark_of(snapshot));
-        let restore = install
-            .clone()
-            .map(|mark| Restore { mark, head: convert::from_raft(snapshot.data.clone()) });
+        let restore = self.snapshot_to_restore(&ready);
+        let install = restore.as_ref().map(|restore| restore.mark.clone());
+        let commit = last_committed.max(install.as_ref().map(|mark| mark.index)); // the true commit index (O28)
         let entries = Arc::new(entries);
         let hard_state = ready.hs().cloned();
-        let last_committed = committed.last().map(|entry| entry.index);
-        now.committed = last_committed.max(install.as_ref().map(|mark| mark.index)); // the true commit index (O28)
 
-        // A leader may replicate while it writes its own disk (Raft thesis, 10.2.1), once its term is durable.
-        let mut persisted_messages = ready.take_persisted_messages();
-        if self.pipeline.durable_term() == self.raw.raft.term {
-            now.messages = ready.take_messages(); // only a leader sends before its write (O4)
-        } else {
-            persisted_messages.append(&mut ready.take_messages()); // the term is not durable yet (O15)
-        }
-        self.withhold_commit(&mut now.messages, &mut persisted_messages); // until it is durable (O44)
-        self.limit_learners(&mut now.messages); // learners trail the leader (H9)
-        self.limit_learners(&mut persisted_messages);
-        self.lease.promise(&mut persisted_messages);
-        self.report_applied(&mut persisted_messages); // a stuck leader needs this to hand over (O45)
-        self.report_cannot_lead(&mut persisted_messages); // so that this member is not preferred (M7)
+        // A leader replicates while it writes. All other messages wait for the write (O4, O7).
         let leads = self.raw.raft.state == StateRole::Leader;
-        assert!(
-            leads || now.messages.is_empty(),
-            "only a leader speaks before it has written (O4)"
-        );
-
+        let mut outgoing = self.take_messages(&mut ready);
         self.extend_view(install.as_ref(), &entries, hard_state.as_ref())?;
+        self.stamp_all(&mut outgoing);
 
-        // The messages carry the history id (M11).
-        for message in now.messages.iter_mut().chain(&mut persisted_messages) {
-            self.stamp(message);
-        }
-
+        // A new commit index is written at once, without a sync. Leaving it to the next write is a little faster, but a
+        // killed member would then restart without entries that it had applied, until it has a leader again.
         let commits_change = self.has_committed_change();
         let commit_before = self.pipeline.commit;
-        // A new commit index is written at once, without a sync. Leaving it to the next write is a little faster, but a
-        // killed member would then restart without entries that it had applied, and lack them until it has a leader
-        // again.
         let must_sync = ready.must_sync() || commits_change;
         let persist = Persist { number, install, entries, hard_state, must_sync }; // written in this order (O5)
-
         self.pipeline.start(&persist);
-        self.summarize(restore.as_ref(), &persist.entries, now.role.is_some())?; // to detect divergence (M20)
-        self.reject_logs(&mut now.messages);
+        self.summarize(restore.as_ref(), &persist.entries, role.is_some())?; // to detect divergence (M20)
+        self.reject_logs(&mut outgoing.early);
         if commits_change {
             self.pipeline.limit_commit(commit_before); // the commit has no effect until it is durable (O44)
         }
@@ -129,14 +106,70 @@ impl Core {
         let unapplied = self.applied + 1..self.pipeline.apply_cursor.committed() + 1;
         let await_change = if leads { None } else { self.raw.store().last_change(unapplied) };
         let apply = ApplyStage { entries: self.next_to_apply() }; // each entry once, in order (O23)
-        // Never call `advance`: the synchronous call hides when an entry becomes committed, which O4 and O7 have to
-        // distinguish.
+        // The synchronous `advance` would hide when an entry becomes committed, which O4 and O7 have to distinguish.
         self.raw.advance_append_async(ready);
 
-        let messages = persisted_messages;
-        // These wait until raft-rs has heard of the write (O7, O16).
+        let now = Now { role, committed: commit, reads, messages: outgoing.early };
+        let messages = outgoing.after_write;
         let after_persist = AfterPersist { number, messages, await_change, restore };
         Ok(Effects { now, persist, after_persist, apply })
+    }
+
+    /// Takes the next Ready, and its entries, from raft-rs.
+    fn take_ready(&mut self) -> (Ready, Vec<Entry>) {
+        // raft-rs reads one committed entry even with a limit of zero bytes, and a read that hangs would stop the
+        // heartbeats. So the view answers with a stand-in for the last committed entry.
+        self.raw.mut_store().set_building_ready(true);
+        let taken = batches::take_ready(&mut self.raw);
+        self.raw.mut_store().set_building_ready(false);
+
+        self.inflight.taken();
+        taken
+    }
+
+    /// The leader's snapshot in a Ready, if it has one.
+    fn snapshot_to_restore(&self, ready: &Ready) -> Option<Restore> {
+        let snapshot = ready.snapshot();
+        if snapshot.is_empty() {
+            return None;
+        }
+
+        assert!(self.may_install(), "installed amidst other work (O17)");
+        Some(Restore { mark: mark_of(snapshot), head: convert::from_raft(snapshot.data.clone()) })
+    }
+
+    /// Takes the messages of a Ready, divides them by when they may leave, and adjusts what they tell.
+    fn take_messages(&self, ready: &mut Ready) -> Outgoing {
+        // A leader may replicate while it writes its own disk (Raft thesis, 10.2.1), once its term is durable.
+        let mut early = Vec::new();
+        let mut after_write = ready.take_persisted_messages();
+        if self.pipeline.durable_term() == self.raw.raft.term {
+            early = ready.take_messages(); // only a leader sends before its write (O4)
+        } else {
+            after_write.append(&mut ready.take_messages()); // the term is not durable yet (O15)
+        }
+
+        // A leader holds a commit index back while it covers a conf change that is not durable (O44), and from
+        // learners, which trail it (H9).
+        self.withhold_commit(&mut early, &mut after_write);
+        self.limit_learners(&mut early);
+        self.limit_learners(&mut after_write);
+
+        // A follower's answers tell the leader more than raft-rs does.
+        self.lease.promise(&mut after_write);
+        self.report_applied(&mut after_write); // a stuck leader needs this to hand over (O45)
+        self.report_cannot_lead(&mut after_write); // so that this member is not preferred (M7)
+
+        let leads = self.raw.raft.state == StateRole::Leader;
+        assert!(leads || early.is_empty(), "only a leader speaks before it has written (O4)");
+        Outgoing { early, after_write }
+    }
+
+    /// Adds the history id to the messages (M11). The Ready may change that id, so extend the view first.
+    fn stamp_all(&self, outgoing: &mut Outgoing) {
+        for message in outgoing.early.iter_mut().chain(&mut outgoing.after_write) {
+            self.stamp(message);
+        }
     }
 
     /// Makes the snapshot, the entries and the hard state of a Ready readable. raft-rs reads them through `Storage`
