@@ -148,6 +148,7 @@ impl<M: SessionMachine> Sessions<M> {
         self.level >= self.first_level
     }
 
+    /// Changes nothing. It takes `&mut self` only because `session_store` does.
     fn is_in_snapshots(&mut self) -> bool {
         self.is_active() && self.inner.session_store().is_none()
     }

@@ -138,6 +138,8 @@ impl Core {
             return Err(ProposeError::TooLarge { bytes: forward.data.len(), max });
         }
 
+        // No member sends data that is malformed or names another id, so the sender is refused like a stranger. That
+        // refusal is final, and `ProposeError` has no variant for bad data: `error_of` maps `Invalid` to it too.
         if id_in_data(forward) != Some(forward.id) {
             return Err(ProposeError::NotMember);
         }

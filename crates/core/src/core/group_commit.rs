@@ -291,16 +291,16 @@ impl Core {
         self.group_commit.hold.filter(|hold| self.lease.now < hold.until)
     }
 
-    /// Decides whether the waiting proposals go on waiting.
-    pub(super) fn holds_proposals(&mut self) -> bool {
+    /// Begins, continues or ends the hold of the waiting proposals. Returns the hold if they go on waiting.
+    pub(super) fn update_hold(&mut self) -> Option<Hold> {
         if !self.group_commit.is_on || self.may_append().is_err() {
             self.group_commit.reset();
-            return false;
+            return None;
         }
 
         let durable = self.pipeline.durable_index();
         self.group_commit.hold = self.group_commit.decide(&self.proposals, durable, self.lease.now);
-        self.group_commit.hold.is_some()
+        self.group_commit.hold
     }
 
     /// How many proposals may wait in the queue beyond its limit, so that held commands take no room from others.

@@ -84,14 +84,11 @@ impl Core {
         let mut lost: Vec<Queued> =
             proposals.positions.remove_before_term(term).map(Queued::from).collect();
 
-        let (unknown, not_in_it): (Vec<Queued>, Vec<Queued>) = in_snapshot
-            .into_iter()
-            .partition(|queued| may_be_in_snapshot(&queued.forward, &mut window));
+        let (unknown, not_in_it): (Vec<Queued>, Vec<Queued>) =
+            in_snapshot.into_iter().partition(|queued| add_to_window(&queued.forward, &mut window));
         lost.extend(not_in_it);
         let mut unknown: Vec<Forward> = unknown.into_iter().map(|queued| queued.forward).collect();
-        unknown.extend(
-            proposals.forwarded.extract(|forward| may_be_in_snapshot(forward, &mut window)),
-        );
+        unknown.extend(proposals.forwarded.extract(|forward| add_to_window(forward, &mut window)));
 
         let over = proposals.forwarded.extract(|forward| forward.term < term);
         lost.extend(over.into_iter().map(Queued::free));
@@ -104,8 +101,9 @@ impl Core {
     }
 }
 
-/// Whether a snapshot with this `window` may contain a proposal. Adds the proposal's id to the window.
-fn may_be_in_snapshot(forward: &Forward, window: &mut Window) -> bool {
+/// Adds a command's id to the `window` of a snapshot. Returns whether the snapshot may contain the proposal: the window
+/// had its id already, or it is a conf change.
+fn add_to_window(forward: &Forward, window: &mut Window) -> bool {
     forward.kind != ForwardKind::Normal || window.accept(forward.id) != Verdict::First
 }
 

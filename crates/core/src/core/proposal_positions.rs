@@ -62,7 +62,7 @@ impl ProposalPositions {
             positions.partition(|position| position.term < term);
         self.positions = positions;
         let forgotten = &mut self.forgotten;
-        over.into_iter().filter(|position| !is_forgotten(forgotten, position))
+        over.into_iter().filter(|position| !take_forgotten(forgotten, position))
     }
 
     /// Forgets a proposal, if it has a position.
@@ -85,11 +85,12 @@ impl ProposalPositions {
         let start = self.positions.partition_point(|position| position.index < *indexes.start());
         let end = self.positions.partition_point(|position| position.index <= *indexes.end());
         let forgotten = &mut self.forgotten;
-        self.positions.drain(start..end).filter(|position| !is_forgotten(forgotten, position))
+        self.positions.drain(start..end).filter(|position| !take_forgotten(forgotten, position))
     }
 }
 
-fn is_forgotten(forgotten: &mut BTreeSet<ProposalId>, position: &ProposalPosition) -> bool {
+/// Takes the id of a removed position out of the `forgotten` ones. Returns whether it was among them.
+fn take_forgotten(forgotten: &mut BTreeSet<ProposalId>, position: &ProposalPosition) -> bool {
     !forgotten.is_empty() && forgotten.remove(&position.forward.id)
 }
 

@@ -270,7 +270,7 @@ impl Core {
     /// Appends the waiting proposals if this node leads, else forwards them to the leader.
     pub(super) fn flush_proposals(&mut self) {
         self.refuse_without_space(); // a full disk refuses commands (O50)
-        if self.holds_proposals() {
+        if self.update_hold().is_some() {
             return;
         }
 
