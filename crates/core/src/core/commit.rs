@@ -199,7 +199,8 @@ impl Core {
             return;
         }
 
-        self.pace(); // flow control first counts the append messages that new proposals have caused
+        // Flow control first counts the append messages that new proposals have caused.
+        self.inflight.pace(&mut self.raw.raft);
         let raft = &mut self.raw.raft;
         let ids = raft.prs().iter().map(|(id, _)| *id);
         let mut untold: Vec<u64> =
@@ -208,7 +209,7 @@ impl Core {
         for id in untold {
             raft.send_append(id);
         }
-        self.pace();
+        self.inflight.pace(&mut self.raw.raft);
     }
 }
 

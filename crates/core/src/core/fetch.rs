@@ -56,7 +56,7 @@ impl Core {
         {
             self.raw.on_entries_fetched(context);
             self.serve_others(low);
-            self.pace(); // to followers that replicate and have free budget
+            self.inflight.pace(&mut self.raw.raft); // to followers that replicate and have free budget
         }
         self.raw.mut_store().forget_fetched(); // from now on the log may change there
         Ok(())

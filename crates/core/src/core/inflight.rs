@@ -33,11 +33,11 @@ use std::collections::VecDeque;
 
 use oarlock_membership::Configuration;
 use raft::eraftpb::{Message, MessageType};
-use raft::{Progress, ProgressState, StateRole};
+use raft::{Progress, ProgressState, Raft, StateRole};
 
 use super::Core;
-use crate::Config;
 use crate::effects::entry_bytes;
+use crate::{Config, LogView};
 
 /// The budgets of all followers.
 ///
@@ -80,29 +80,93 @@ struct InflightWindow {
     sent: VecDeque<InflightAppend>,
     messages: usize,
     bytes: u64,
-    /// raft-rs's own window is closed. It begins open.
-    is_closed: bool,
-    /// The next index, if raft-rs could not send that entry: it is compacted and there is no snapshot yet, or it is
-    /// still being read. raft-rs retries with each answered heartbeat, so the core does not retry earlier.
-    stuck: Option<u64>,
-    /// Heartbeats that the follower has answered since the window was closed, or since the last question.
+    gate: Gate,
+    /// Heartbeats that the follower has answered since the gate was closed, or since the last question.
     heard: u32,
     /// The index that the last question was about.
     asked: Option<u64>,
-    /// A probe was sent without its entries, because there was no budget for them or they were under way already.
-    is_probe_empty: bool,
+    due: DueProbe,
     /// The index before the entries of the last probe, while these are in flight as far as is known.
     probed: Option<u64>,
     /// Whether a message was lost since the last rejection. If the lost message was a question, the next rejection is
     /// matched to the wrong question, and may mean that the probe is lost.
     has_lost_message: bool,
-    /// The bytes of entries that the driver still allows; `None` if it sets no limit.
-    allowance: Option<u64>,
-    /// Whether a probe or a question is due, and waits for an allowance.
-    is_probe_deferred: bool,
-    /// With an allowance: the last index in flight when an answered heartbeat last caused a question, and the number of
-    /// heartbeats that were answered since. A rejection or a loss clears it.
+    /// `None` if the driver sets no limit.
+    allowance: Option<Allowance>,
+}
+
+/// Whether raft-rs may send to a follower by itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Gate {
+    /// raft-rs's own window is open.
+    #[default]
+    Open,
+    /// The window is open, but raft-rs could not send the entry at `next`: it is compacted and there is no snapshot
+    /// yet, or it is still being read. raft-rs retries with each answered heartbeat, so the core does not retry
+    /// earlier.
+    Stuck { next: u64 },
+    /// raft-rs's own window has no capacity.
+    Closed,
+}
+
+/// What a follower is still owed of a probe.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum DueProbe {
+    #[default]
+    Nothing,
+    /// The probe's entries were left out, because there was no budget for them or they were under way already.
+    Entries,
+    /// A whole probe or a question, which waits for an allowance.
+    Deferred,
+}
+
+/// The limit that a driver with shared connections sets for one follower.
+#[derive(Debug, Default)]
+struct Allowance {
+    /// The bytes of entries that may still be sent.
+    bytes: u64,
+    /// The last index in flight when an answered heartbeat last caused a question, and the number of heartbeats that
+    /// were answered since. A rejection or a loss clears it.
     heartbeat_question: Option<(u64, u32)>,
+}
+
+/// What becomes of an append message that raft-rs has generated.
+enum Action {
+    /// It leaves as it is. It is no probe, or a probe without entries.
+    Send,
+    /// It leaves as a probe whose entries are not in flight yet.
+    SendProbe,
+    /// It leaves with its entries in place of a question, because the entry to ask about is no longer in the log.
+    SendInsteadOfAsking,
+    /// It leaves without its entries, which are in flight, and only checks for the entry before them.
+    SendEmpty,
+    /// This question leaves in its place.
+    Ask(Question),
+    /// Nothing leaves.
+    Withhold,
+}
+
+/// An append without entries after the last entry in flight: the answer tells whether everything has arrived.
+#[derive(Clone, Copy)]
+struct Question {
+    index: u64,
+    log_term: u64,
+}
+
+impl Question {
+    fn to_message(self, raft: &Raft<LogView>, to: u64) -> Message {
+        let mut message = Message {
+            to,
+            from: raft.id,
+            term: raft.term,
+            log_term: self.log_term,
+            index: self.index,
+            commit: raft.raft_log.committed,
+            ..Message::default()
+        };
+        message.set_msg_type(MessageType::MsgAppend);
+        message
+    }
 }
 
 /// An append message that was not answered.
@@ -121,7 +185,10 @@ impl InflightWindow {
     fn push(&mut self, prev: u64, last: u64, bytes: u64) {
         self.messages += usize::from(bytes > 0);
         self.bytes += bytes;
-        self.allowance = self.allowance.map(|allowed| allowed.saturating_sub(bytes));
+        if let Some(allowance) = &mut self.allowance {
+            allowance.bytes = allowance.bytes.saturating_sub(bytes);
+        }
+
         match self.sent.back_mut() {
             Some(back) if bytes == 0 && (back.prev, back.last) == (prev, prev) => back.times += 1,
             _ => self.sent.push_back(InflightAppend { prev, last, bytes, times: 1 }),
@@ -160,7 +227,20 @@ impl InflightWindow {
         self.probed =
             self.probed.filter(|prev| !self.has_lost_message && self.has_entries_after(*prev));
         self.has_lost_message = false;
-        self.heartbeat_question = None;
+        self.forget_heartbeat_question();
+    }
+
+    const fn forget_heartbeat_question(&mut self) {
+        if let Some(allowance) = &mut self.allowance {
+            allowance.heartbeat_question = None;
+        }
+    }
+
+    /// The entries that a probe left out are no longer owed. A deferred probe still is.
+    fn cancel_due_entries(&mut self) {
+        if self.due == DueProbe::Entries {
+            self.due = DueProbe::Nothing;
+        }
     }
 
     /// Whether a message is in flight whose entries follow the index `prev`.
@@ -190,27 +270,39 @@ impl InflightWindow {
         asked < retry_heartbeats || self.heard >= retry_heartbeats
     }
 
-    fn is_paused(&self) -> bool {
-        self.allowance == Some(0)
+    /// The question about the last entry in flight; `None` if there is none, or if it has been compacted.
+    fn question(&self, raft: &Raft<LogView>) -> Option<Question> {
+        let index = self.sent.back()?.last;
+        let log_term = raft.raft_log.term(index).ok().filter(|term| *term > 0)?;
+        Some(Question { index, log_term })
     }
 
-    /// Counts an answered heartbeat. Returns whether the question that an earlier one has caused may still be queued.
-    fn is_question_pending(&mut self, progress: &Progress, retry_heartbeats: u32) -> bool {
+    fn is_paused(&self) -> bool {
+        self.allowance.as_ref().is_some_and(|allowance| allowance.bytes == 0)
+    }
+
+    /// Counts an answered heartbeat under an allowance, and withholds the append that it would cause if that has to
+    /// wait. Returns whether it is withheld.
+    fn withhold_append(&mut self, progress: &Progress, retry_heartbeats: u32) -> bool {
+        let Some(allowance) = &mut self.allowance else { return false };
         let has_sent = match progress.state {
             ProgressState::Probe => self.probed.is_some(),
-            ProgressState::Replicate => self.stuck != Some(progress.next_idx),
+            ProgressState::Replicate => self.gate != Gate::Stuck { next: progress.next_idx },
             ProgressState::Snapshot => false,
         };
 
-        if let Some((index, heard)) = &mut self.heartbeat_question {
+        if let Some((index, heard)) = &mut allowance.heartbeat_question {
             *heard += 1;
             if has_sent && progress.matched < *index && *heard < retry_heartbeats {
-                return true;
+                return true; // the question that an earlier heartbeat has caused may still be queued
             }
         }
 
-        self.heartbeat_question = self.sent.back().map(|sent| (sent.last, 0));
-        false
+        allowance.heartbeat_question = self.sent.back().map(|sent| (sent.last, 0));
+        if self.is_paused() {
+            self.due = DueProbe::Deferred;
+        }
+        self.is_paused()
     }
 }
 
@@ -264,25 +356,14 @@ impl Inflight {
     pub(super) fn awaits_allowance(&self, to: u64) -> bool {
         self.windows.get(&to).is_some_and(|window| window.is_paused() && window.messages == 0)
     }
-}
-
-impl Core {
-    /// How many times sending to a follower was paused at the limit of data in flight
-    /// ([`Config::max_inflight_bytes`](crate::Config::max_inflight_bytes) or
-    /// [`max_inflight_msgs`](crate::Config::max_inflight_msgs)).
-    #[must_use]
-    pub const fn inflight_pauses(&self) -> u64 {
-        self.inflight.pauses
-    }
 
     /// Accounts for a follower's answer; to be called before raft-rs gets it.
-    pub(super) fn note_answer(&mut self, message: &Message) {
-        let raft = &self.raw.raft;
+    pub(super) fn note_answer(&mut self, raft: &mut Raft<LogView>, message: &Message) {
         let from = message.from;
         if raft.state != StateRole::Leader || message.term != raft.term {
             return;
         }
-        let Some(window) = self.inflight.windows.get_mut(&from) else { return };
+        let Some(window) = self.windows.get_mut(&from) else { return };
         let Some(progress) = raft.prs().get(from) else { return };
 
         match message.get_msg_type() {
@@ -302,7 +383,7 @@ impl Core {
                 let all_sent = progress.state == ProgressState::Replicate
                     && progress.next_idx > raft.raft_log.last_index();
                 if !all_sent {
-                    self.close_window(from);
+                    self.close_window(raft, from);
                 }
             }
             _ => {}
@@ -310,116 +391,98 @@ impl Core {
     }
 
     /// Counts raft-rs's new outgoing messages, and sends more to the followers that have free budget.
-    pub(super) fn pace(&mut self) {
-        let raft = &self.raw.raft;
+    pub(super) fn pace(&mut self, raft: &mut Raft<LogView>) {
         let term = if raft.state == StateRole::Leader { raft.term } else { 0 };
-        if self.inflight.term != term {
-            self.begin_inflight(term);
+        if self.term != term {
+            self.begin_term(raft, term);
         }
         if term == 0 {
             return;
         }
 
-        self.count_sent();
-        for at in 0..self.inflight.windows.0.len() {
-            self.pace_one(self.inflight.windows.0[at].0);
+        self.count_sent(raft);
+        for at in 0..self.windows.0.len() {
+            self.pace_one(raft, self.windows.0[at].0);
         }
     }
 
     /// Starts over with open windows: raft-rs keeps capacities from one term to the next, unless a snapshot came in
     /// between.
-    fn begin_inflight(&mut self, term: u64) {
-        self.inflight.term = term;
-        for (id, window) in &mut self.inflight.windows.0 {
+    fn begin_term(&mut self, raft: &mut Raft<LogView>, term: u64) {
+        self.term = term;
+        for (id, window) in &mut self.windows.0 {
             *window = InflightWindow::default();
-            self.raw.raft.adjust_max_inflight_msgs(*id, self.inflight.max_messages);
+            raft.adjust_max_inflight_msgs(*id, self.max_messages);
         }
     }
 
     /// Notes that a message to this follower was lost. It may have been the probe, so the next probe carries entries.
     pub(super) fn forget_probe(&mut self, to: u64) {
-        if let Some(window) = self.inflight.windows.get_mut(&to) {
+        if let Some(window) = self.windows.get_mut(&to) {
             window.probed = None;
-            window.is_probe_empty = false;
+            window.cancel_due_entries();
             window.has_lost_message = true;
-            window.heartbeat_question = None;
+            window.forget_heartbeat_question();
         }
     }
 
-    fn close_window(&mut self, to: u64) {
-        if let Some(window) = self.inflight.windows.get_mut(&to)
-            && !window.is_closed
+    fn close_window(&mut self, raft: &mut Raft<LogView>, to: u64) {
+        if let Some(window) = self.windows.get_mut(&to)
+            && window.gate != Gate::Closed
         {
-            window.is_closed = true;
-            window.stuck = None;
+            window.gate = Gate::Closed;
             window.heard = 0;
-            self.raw.raft.adjust_max_inflight_msgs(to, 0);
+            raft.adjust_max_inflight_msgs(to, 0);
         }
     }
 
-    fn count_sent(&mut self) {
-        if self.inflight.seen == self.raw.raft.msgs.len() {
+    fn count_sent(&mut self, raft: &mut Raft<LogView>) {
+        if self.seen == raft.msgs.len() {
             return;
         }
 
-        let mut messages = std::mem::take(&mut self.raw.raft.msgs);
-        let mut at = self.inflight.seen;
+        let mut messages = std::mem::take(&mut raft.msgs);
+        let mut at = self.seen;
         while let Some(message) = messages.get_mut(at) {
-            if self.count_one(message) {
+            if self.count_one(raft, message) {
                 at += 1;
             } else {
                 messages.remove(at);
             }
         }
 
-        self.inflight.seen = messages.len();
-        self.raw.raft.msgs = messages;
+        self.seen = messages.len();
+        raft.msgs = messages;
     }
 
     /// Counts a message, and may replace it by a question. Returns whether it is to be sent.
-    fn count_one(&mut self, message: &mut Message) -> bool {
+    fn count_one(&mut self, raft: &Raft<LogView>, message: &mut Message) -> bool {
         let to = message.to;
         if message.get_msg_type() != MessageType::MsgAppend {
             return true;
         }
-        let Some(window) = self.inflight.windows.get(&to) else { return true };
+        let Some(window) = self.windows.get(&to) else { return true };
+        let (action, due) = self.decide(raft, window, message);
 
-        // raft-rs repeats a probe whenever a heartbeat is answered, whether or not budget is left.
-        let progress =
-            self.raw.raft.prs().get(to).filter(|progress| progress.state == ProgressState::Probe);
-        let has_entries = progress.is_some() && !message.entries.is_empty();
-        let is_matched = progress.is_some_and(|progress| progress.matched == message.index);
-        let is_full = has_entries && self.inflight.is_full(window);
-        let is_repeated = has_entries && !is_full && window.probed == Some(message.index);
-        let repeats_matched = is_repeated && is_matched;
-        let question = if is_full || repeats_matched { self.question(to) } else { None };
-
-        let retry_heartbeats = self.inflight.retry_heartbeats;
-        let Some(window) = self.inflight.windows.get_mut(&to) else { return true };
-        window.is_probe_deferred = progress.is_some() && window.is_paused();
-        if window.is_probe_deferred {
-            return false;
-        }
-
-        let asks_about_probe = is_repeated && question.is_some();
-        window.is_probe_empty = is_full || asks_about_probe;
-        if is_full && question.is_some() && !window.may_ask(retry_heartbeats) {
-            return false;
-        }
-        if is_repeated && !window.may_ask_again(retry_heartbeats) {
-            return false;
-        }
-
-        if is_full || is_repeated {
-            window.heard = 0;
-        }
-        if let Some(question) = question {
-            window.asked = Some(question.index);
-            *message = question;
-        } else if is_repeated && !is_matched {
-            message.entries.clear();
-        } else if has_entries {
-            window.probed = Some(message.index);
+        let Some(window) = self.windows.get_mut(&to) else { return true };
+        window.due = due;
+        match action {
+            Action::Send => {}
+            Action::SendProbe => window.probed = Some(message.index),
+            Action::SendInsteadOfAsking => {
+                window.heard = 0;
+                window.probed = Some(message.index);
+            }
+            Action::SendEmpty => {
+                window.heard = 0;
+                message.entries.clear();
+            }
+            Action::Ask(question) => {
+                window.heard = 0;
+                window.asked = Some(question.index);
+                *message = question.to_message(raft, to);
+            }
+            Action::Withhold => return false,
         }
 
         let last = message.entries.last().map_or(message.index, |entry| entry.index);
@@ -428,186 +491,175 @@ impl Core {
         true
     }
 
-    fn pace_one(&mut self, to: u64) {
+    /// What becomes of an append message, and what the follower is owed afterwards. Only probes are restrained here:
+    /// raft-rs repeats a probe whenever a heartbeat is answered, whether or not budget is left.
+    fn decide(
+        &self,
+        raft: &Raft<LogView>,
+        window: &InflightWindow,
+        message: &Message,
+    ) -> (Action, DueProbe) {
+        let progress = raft.prs().get(message.to);
+        let probing = progress.filter(|progress| progress.state == ProgressState::Probe);
+        let Some(progress) = probing else { return (Action::Send, DueProbe::Nothing) };
+
+        let has_entries = !message.entries.is_empty();
+        let is_full = has_entries && self.is_full(window);
+        let is_repeated = has_entries && !is_full && window.probed == Some(message.index);
+        // The rejection of a question means a loss only if the follower has the entry before the probe.
+        let is_matched = progress.matched == message.index;
+        let needs_question = is_full || (is_repeated && is_matched);
+        let question = if needs_question { window.question(raft) } else { None };
+        if window.is_paused() {
+            return (Action::Withhold, DueProbe::Deferred);
+        }
+
+        let action = match question {
+            Some(_) if is_full && !window.may_ask(self.retry_heartbeats) => Action::Withhold,
+            _ if is_repeated && !window.may_ask_again(self.retry_heartbeats) => Action::Withhold,
+            Some(question) => Action::Ask(question),
+            None if needs_question => Action::SendInsteadOfAsking,
+            None if is_repeated => Action::SendEmpty,
+            None if has_entries => Action::SendProbe,
+            None => Action::Send,
+        };
+
+        let asks_about_probe = is_repeated && question.is_some();
+        let due = if is_full || asks_about_probe { DueProbe::Entries } else { DueProbe::Nothing };
+        (action, due)
+    }
+
+    fn pace_one(&mut self, raft: &mut Raft<LogView>, to: u64) {
         loop {
-            let Some(window) = self.inflight.windows.get(&to) else { return };
-            let Some(progress) = self.raw.raft.prs().get(to) else { return };
+            let Some(window) = self.windows.get(&to) else { return };
+            let Some(progress) = raft.prs().get(to) else { return };
             let next = progress.next_idx;
-            let is_open = !window.is_closed;
-            let is_full = self.inflight.is_full(window);
+            let is_open = window.gate != Gate::Closed;
+            let is_full = self.is_full(window);
 
             if window.is_paused() {
-                return self.pause_appends(to);
+                return self.pause_appends(raft, to);
             }
             match progress.state {
-                ProgressState::Snapshot => return self.close_window(to),
+                ProgressState::Snapshot => return self.close_window(raft, to),
                 ProgressState::Probe => {
-                    self.close_window(to);
-                    return self.fill_probe(to, is_full);
+                    self.close_window(raft, to);
+                    return self.fill_probe(raft, to, is_full);
                 }
                 ProgressState::Replicate if is_full => {
-                    self.inflight.pauses += u64::from(is_open);
-                    self.close_window(to);
-                    return self.ask(to);
+                    self.pauses += u64::from(is_open);
+                    self.close_window(raft, to);
+                    return self.ask(raft, to);
                 }
                 ProgressState::Replicate => {}
             }
 
-            let is_all_sent = next > self.raw.raft.raft_log.last_index();
-            let is_stuck = window.stuck == Some(next);
+            let is_all_sent = next > raft.raft_log.last_index();
+            let is_stuck = window.gate == Gate::Stuck { next };
             let has_nothing_to_send = is_all_sent || is_stuck;
             if is_open && has_nothing_to_send {
                 return;
             }
 
-            self.open(to);
+            self.open(raft, to);
             // Even an empty append carries the commit index, like raft-rs's own message after a pause.
-            self.raw.raft.send_append(to);
-            self.count_sent();
+            raft.send_append(to);
+            self.count_sent(raft);
 
-            let progress = self.raw.raft.prs().get(to);
+            let progress = raft.prs().get(to);
             if progress.is_none_or(|progress| progress.next_idx == next) {
-                if let Some(window) = self.inflight.windows.get_mut(&to) {
-                    window.stuck = (!is_all_sent).then_some(next);
+                if let Some(window) = self.windows.get_mut(&to) {
+                    window.gate = if is_all_sent { Gate::Open } else { Gate::Stuck { next } };
                 }
                 return;
             }
         }
     }
 
-    fn open(&mut self, to: u64) {
-        if let Some(window) = self.inflight.windows.get_mut(&to)
-            && window.is_closed
+    fn open(&mut self, raft: &mut Raft<LogView>, to: u64) {
+        if let Some(window) = self.windows.get_mut(&to)
+            && window.gate == Gate::Closed
         {
-            window.is_closed = false;
+            window.gate = Gate::Open;
             window.asked = None;
-            window.is_probe_empty = false;
-            self.raw.raft.adjust_max_inflight_msgs(to, self.inflight.max_messages);
+            window.cancel_due_entries();
+            raft.adjust_max_inflight_msgs(to, self.max_messages);
         }
     }
 
     /// Sends the entries of a probe that had to leave without them, if budget is left now and they are not under way.
     /// Also sends a probe that has waited for an allowance.
-    fn fill_probe(&mut self, to: u64, is_full: bool) {
-        let Some(window) = self.inflight.windows.get_mut(&to) else { return };
-        let may_fill = window.is_probe_empty && window.probed.is_none() && !is_full;
-        if !window.is_probe_deferred && !may_fill {
+    fn fill_probe(&mut self, raft: &mut Raft<LogView>, to: u64, is_full: bool) {
+        let Some(window) = self.windows.get_mut(&to) else { return };
+        let is_due = match window.due {
+            DueProbe::Nothing => false,
+            DueProbe::Entries => window.probed.is_none() && !is_full,
+            DueProbe::Deferred => true,
+        };
+        if !is_due {
             return;
         }
 
-        window.is_probe_empty = false;
-        window.is_probe_deferred = false;
-        if let Some(progress) = self.raw.raft.mut_prs().get_mut(to) {
+        window.due = DueProbe::Nothing;
+        if let Some(progress) = raft.mut_prs().get_mut(to) {
             progress.resume();
         }
-        self.raw.raft.send_append(to);
-        self.count_sent();
+        raft.send_append(to);
+        self.count_sent(raft);
     }
 
     /// Sends a question while the window is full. If the follower answers only heartbeats, the appends may be lost.
-    fn ask(&mut self, to: u64) {
-        let Some(window) = self.inflight.windows.get_mut(&to) else { return };
-        if !window.may_ask(self.inflight.retry_heartbeats) {
+    fn ask(&mut self, raft: &mut Raft<LogView>, to: u64) {
+        let Some(window) = self.windows.get_mut(&to) else { return };
+        if !window.may_ask(self.retry_heartbeats) {
             return;
         }
 
         window.heard = 0;
         window.asked = window.sent.back().map(|sent| sent.last);
-        if let Some(question) = self.question(to) {
-            self.raw.raft.msgs.push(question);
+        if let Some(question) = window.question(raft) {
+            raft.msgs.push(question.to_message(raft, to));
         } else {
             // The last entry in flight has been compacted, so raft-rs sends a snapshot.
-            self.raw.raft.adjust_max_inflight_msgs(to, self.inflight.max_messages);
-            self.raw.raft.send_append(to);
-            self.raw.raft.adjust_max_inflight_msgs(to, 0);
+            raft.adjust_max_inflight_msgs(to, self.max_messages);
+            raft.send_append(to);
+            raft.adjust_max_inflight_msgs(to, 0);
         }
-        self.count_sent();
-    }
-
-    /// An append without entries after the last entry in flight: the answer tells whether everything has arrived.
-    fn question(&self, to: u64) -> Option<Message> {
-        let raft = &self.raw.raft;
-        let index = self.inflight.windows.get(&to)?.sent.back()?.last;
-        let log_term = raft.raft_log.term(index).ok().filter(|term| *term > 0)?;
-
-        let mut message = Message {
-            to,
-            from: raft.id,
-            term: raft.term,
-            log_term,
-            index,
-            commit: raft.raft_log.committed,
-            ..Message::default()
-        };
-        message.set_msg_type(MessageType::MsgAppend);
-        Some(message)
-    }
-}
-
-impl Core {
-    /// Sets how many bytes of entries a leader may send to each follower, until the next call or the end of its term.
-    /// The last message may exceed the allowance.
-    #[doc(hidden)]
-    pub fn limit_appends(&mut self, allowance: impl Fn(u64) -> u64) {
-        if self.raw.raft.state != StateRole::Leader {
-            return;
-        }
-
-        for at in 0..self.inflight.windows.0.len() {
-            let (to, ref mut window) = self.inflight.windows.0[at];
-            let was_paused = window.is_paused();
-            window.allowance = Some(allowance(to));
-            if window.is_paused() {
-                self.pause_appends(to);
-            } else if was_paused && self.has_missed_nothing(to) {
-                self.open(to); // without the empty append that otherwise ends a pause
-            }
-        }
+        self.count_sent(raft);
     }
 
     /// Whether a follower replicates, and no entry, question or awaited commit index is due for it.
-    fn has_missed_nothing(&self, to: u64) -> bool {
-        let raft = &self.raw.raft;
-        self.inflight.windows.get(&to).zip(raft.prs().get(to)).is_some_and(|(window, progress)| {
+    fn has_missed_nothing(&self, raft: &Raft<LogView>, to: u64, awaited_commit: u64) -> bool {
+        self.windows.get(&to).zip(raft.prs().get(to)).is_some_and(|(window, progress)| {
             progress.state == ProgressState::Replicate
                 && progress.next_idx > raft.raft_log.last_index()
-                && progress.committed_index >= self.awaited_commit.min(raft.raft_log.committed)
-                && !window.is_probe_deferred
-                && !self.inflight.is_full(window)
+                && progress.committed_index >= awaited_commit.min(raft.raft_log.committed)
+                && window.due != DueProbe::Deferred
+                && !self.is_full(window)
         })
     }
 
-    /// The followers whose next append waits for an [allowance](Self::limit_appends), and those whose next append has
-    /// one, and waits for a read of the log.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn pending_appends(&self) -> (Vec<u64>, Vec<u64>) {
-        let raft = &self.raw.raft;
+    fn pending_appends(&self, raft: &Raft<LogView>) -> (Vec<u64>, Vec<u64>) {
         let mut paused = Vec::new();
         let mut reading = Vec::new();
-        if raft.state != StateRole::Leader || !self.is_driven() {
-            return (paused, reading);
-        }
-
-        for (to, window) in &self.inflight.windows.0 {
+        for (to, window) in &self.windows.0 {
             let Some(progress) = raft.prs().get(*to) else { continue };
             if !window.is_paused() {
-                if self.raw.store().is_fetching(progress.next_idx) {
+                if raft.store().is_fetching(progress.next_idx) {
                     reading.push(*to);
                 }
                 continue;
             }
 
             let last = raft.raft_log.last_index();
+            let is_deferred = window.due == DueProbe::Deferred;
             let is_due = match progress.state {
                 ProgressState::Snapshot => false,
-                ProgressState::Probe => window.is_probe_deferred,
-                _ if self.inflight.is_full(window) => {
-                    window.may_ask(self.inflight.retry_heartbeats)
-                }
+                ProgressState::Probe => is_deferred,
+                _ if self.is_full(window) => window.may_ask(self.retry_heartbeats),
                 // After an answered heartbeat, an empty append finds out whether the last entries were lost.
                 ProgressState::Replicate => {
-                    let has_question = progress.matched < last && window.is_probe_deferred;
+                    let has_question = progress.matched < last && is_deferred;
                     progress.next_idx <= last || has_question
                 }
             };
@@ -619,36 +671,77 @@ impl Core {
     }
 
     /// Keeps raft-rs from sending appends to a follower.
-    fn pause_appends(&mut self, to: u64) {
-        self.close_window(to);
-        let last = self.raw.raft.raft_log.last_index();
-        if let Some(window) = self.inflight.windows.get_mut(&to)
-            && let Some(progress) = self.raw.raft.mut_prs().get_mut(to)
+    fn pause_appends(&mut self, raft: &mut Raft<LogView>, to: u64) {
+        self.close_window(raft, to);
+        let last = raft.raft_log.last_index();
+        if let Some(window) = self.windows.get_mut(&to)
+            && let Some(progress) = raft.mut_prs().get_mut(to)
             && progress.state == ProgressState::Probe
             && !progress.paused
             && lacks_data(progress, last)
         {
             progress.pause();
-            window.is_probe_deferred = true;
+            window.due = DueProbe::Deferred;
         }
+    }
+
+    /// Counts a follower's answer to a heartbeat. Returns whether the append that it would cause is withheld.
+    fn withhold_append(&mut self, raft: &Raft<LogView>, to: u64) -> bool {
+        let Some(window) = self.windows.get_mut(&to) else { return false };
+        let Some(progress) = raft.prs().get(to) else { return false };
+        lacks_data(progress, raft.raft_log.last_index())
+            && window.withhold_append(progress, self.retry_heartbeats)
+    }
+}
+
+impl Core {
+    /// How many times sending to a follower was paused at the limit of data in flight
+    /// ([`Config::max_inflight_bytes`](crate::Config::max_inflight_bytes) or
+    /// [`max_inflight_msgs`](crate::Config::max_inflight_msgs)).
+    #[must_use]
+    pub const fn inflight_pauses(&self) -> u64 {
+        self.inflight.pauses
+    }
+
+    /// Sets how many bytes of entries a leader may send to each follower, until the next call or the end of its term.
+    /// The last message may exceed the allowance.
+    #[doc(hidden)]
+    pub fn limit_appends(&mut self, allowance: impl Fn(u64) -> u64) {
+        let raft = &mut self.raw.raft;
+        if raft.state != StateRole::Leader {
+            return;
+        }
+
+        for at in 0..self.inflight.windows.0.len() {
+            let (to, ref mut window) = self.inflight.windows.0[at];
+            let was_paused = window.is_paused();
+            window.allowance.get_or_insert_default().bytes = allowance(to);
+            if window.is_paused() {
+                self.inflight.pause_appends(raft, to);
+            } else if was_paused && self.inflight.has_missed_nothing(raft, to, self.awaited_commit)
+            {
+                self.inflight.open(raft, to); // without the empty append that otherwise ends a pause
+            }
+        }
+    }
+
+    /// The followers whose next append waits for an [allowance](Self::limit_appends), and those whose next append has
+    /// one, and waits for a read of the log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pending_appends(&self) -> (Vec<u64>, Vec<u64>) {
+        if self.leads_in().is_none() {
+            return (Vec::new(), Vec::new());
+        }
+        self.inflight.pending_appends(&self.raw.raft)
     }
 
     /// Gives a message to raft-rs. An answered heartbeat causes no append, and no read for one, if that has to wait.
     pub(super) fn step_within_allowance(&mut self, message: Message) -> raft::Result<()> {
-        let from = message.from;
-        let last = self.raw.raft.raft_log.last_index();
-        if message.get_msg_type() == MessageType::MsgHeartbeatResponse
-            && self.leads_in() == Some(message.term)
-            && let Some(window) = self.inflight.windows.get_mut(&from)
-            && window.allowance.is_some()
-            && let Some(progress) = self.raw.raft.prs().get(from)
-            && lacks_data(progress, last)
-        {
-            let is_pending = window.is_question_pending(progress, self.inflight.retry_heartbeats);
-            if is_pending || window.is_paused() {
-                window.is_probe_deferred |= !is_pending;
-                return self.step_without_probe(message);
-            }
+        let answers_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeatResponse
+            && self.leads_in() == Some(message.term);
+        if answers_heartbeat && self.inflight.withhold_append(&self.raw.raft, message.from) {
+            return self.step_without_probe(message);
         }
         self.raw.step(message)
     }

@@ -82,7 +82,7 @@ impl Core {
         if appended {
             self.rises.begin(index, to);
             self.ids.append(&self.raw.raft.raft_log.unstable.entries);
-            self.pace();
+            self.inflight.pace(&mut self.raw.raft);
         }
         appended
     }

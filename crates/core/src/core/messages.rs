@@ -112,7 +112,7 @@ impl Core {
 
         let is_only_for_reads = self.note_heartbeat_response(message);
         if !is_only_for_reads {
-            self.note_answer(message);
+            self.inflight.note_answer(&mut self.raw.raft, message);
         }
 
         self.note_applied(message);
@@ -232,7 +232,7 @@ impl Core {
             self.priorities.note_unreachable(peer);
             self.proposals.forwarded.note_loss(peer);
             self.raw.report_unreachable(peer);
-            self.forget_probe(peer);
+            self.inflight.forget_probe(peer);
             self.forget_if_lost(peer);
         }
     }

@@ -443,7 +443,7 @@ impl Core {
         let term = raft.term;
         let commands = batch.iter().filter(|queued| queued.is_own_command()).count();
         self.group_commit.appended(commands, raft.raft_log.last_index(), self.lease.now);
-        self.pace();
+        self.inflight.pace(&mut self.raw.raft);
         for (index, Queued { from, bound, forward }) in (first..).zip(batch.drain(..)) {
             if from == 0 {
                 self.proposals.positions.insert(ProposalPosition { index, term, bound, forward });

@@ -52,7 +52,7 @@ impl Core {
             return Ok(None);
         }
 
-        self.pace();
+        self.inflight.pace(&mut self.raw.raft);
         self.begin_missing_history();
         self.flush_proposals();
         self.tell_commit();
