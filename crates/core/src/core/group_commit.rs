@@ -288,7 +288,7 @@ impl Core {
     #[doc(hidden)]
     #[must_use]
     pub fn hold(&self) -> Option<Hold> {
-        self.group_commit.hold.filter(|hold| self.lease.now < hold.until)
+        self.group_commit.hold.filter(|hold| self.now < hold.until)
     }
 
     /// Begins, continues or ends the hold of the waiting proposals. Returns the hold if they go on waiting.
@@ -299,7 +299,7 @@ impl Core {
         }
 
         let durable = self.pipeline.durable_index();
-        self.group_commit.hold = self.group_commit.decide(&self.proposals, durable, self.lease.now);
+        self.group_commit.hold = self.group_commit.decide(&self.proposals, durable, self.now);
         self.group_commit.hold
     }
 

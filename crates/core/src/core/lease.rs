@@ -52,8 +52,6 @@ pub(super) struct Lease {
     /// The promise that this node gives, and requires from others as a leader; zero without lease reads.
     promise: Duration,
     election_ticks: u32,
-    /// The time, as last set by [`Core::set_time`].
-    pub(super) now: Duration,
     /// The latest attempt of a read round, while its answers arrive.
     asked: Option<LeaseRound>,
     /// The lease in force, if it has not run out.
@@ -78,14 +76,20 @@ struct LeaseRound {
     answered: BTreeSet<u64>,
 }
 
-/// The conditions under which a round began; a lease ends when one of them no longer holds.
+/// The conditions under which a leader may have a lease, at one moment. A lease ends when they are no longer those
+/// under which its round began.
 #[derive(Clone, Copy, Debug)]
 struct LeaseConditions {
     term: u64,
-    /// The index of the newest conf change that was applied when the round began.
+    /// The index of the newest conf change that was applied.
     change: u64,
-    /// The time when the round began.
-    from: Duration,
+    time: Duration,
+}
+
+impl LeaseConditions {
+    fn still_hold(&self, current: &Self) -> bool {
+        current.term == self.term && current.change == self.change
+    }
 }
 
 impl Lease {
@@ -103,7 +107,6 @@ impl Lease {
             length,
             promise,
             election_ticks: config.election_ticks,
-            now: Duration::ZERO,
             asked: None,
             held: None,
             transfer: 0,
@@ -144,6 +147,29 @@ impl Lease {
         self.bound
     }
 
+    const fn is_bound(&self) -> bool {
+        self.bound > 0
+    }
+
+    /// Refuses to vote while a promise forbids it, and renews the promise when the leader of this `term`, or of a later
+    /// one, is heard.
+    pub(super) fn keep_promise(&mut self, message: &Message, term: u64) -> Result<(), StepError> {
+        match message.get_msg_type() {
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
+                if self.is_bound() && message.context[..] != *CAMPAIGN_TRANSFER =>
+            {
+                Err(Refused::NotNow("the leader was promised that nobody else gets a vote").into())
+            }
+            MessageType::MsgHeartbeat | MessageType::MsgAppend | MessageType::MsgSnapshot
+                if message.term >= term =>
+            {
+                self.heard();
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Adds this node's promise to its answers to heartbeats.
     pub(super) fn promise(&self, messages: &mut [Message]) {
         for message in messages {
@@ -161,6 +187,64 @@ impl Lease {
 
     pub(super) fn forget_all_but(&mut self, configuration: &Configuration) {
         self.promises.retain(|id, _| configuration.contains(*id));
+    }
+
+    /// Whether a lease is in force. Here and below, `current` is `None` while this node can have no lease.
+    fn is_held(&self, current: Option<LeaseConditions>) -> bool {
+        let Some((held, current)) = self.held.zip(current) else { return false };
+        current.time.saturating_sub(held.time) < self.length && held.still_hold(&current)
+    }
+
+    /// A lease is renewed after half of its length, so that a steady stream of reads never waits.
+    fn is_renewal_due(&self, now: Duration) -> bool {
+        self.held.is_some_and(|held| now.saturating_sub(held.time) >= self.length / 2)
+    }
+
+    fn begin_round(&mut self, context: &[u8], current: Option<LeaseConditions>) {
+        self.asked = current.filter(|_| self.is_on()).map(|conditions| LeaseRound {
+            context: context.to_vec(),
+            conditions,
+            answered: BTreeSet::new(),
+        });
+    }
+
+    /// Records the promise in a voter's answer to a heartbeat. Returns an event if it has become too short, or long
+    /// enough again.
+    fn note_promise(
+        &mut self,
+        message: &Message,
+        current: Option<LeaseConditions>,
+        configuration: &Configuration,
+    ) -> Option<Event> {
+        let required = self.promise;
+        let promise = wire::promise(message);
+        let enough = promise >= required;
+        let before = self.promises.insert(message.from, promise);
+
+        if enough
+            && let Some(asked) = &mut self.asked
+            && message.context[..] == asked.context[..]
+        {
+            asked.answered.insert(message.from);
+            self.count_answers(current, configuration);
+        }
+
+        let was_enough = before.is_none_or(|before| before >= required);
+        (was_enough != enough).then_some(Event::Promise { by: message.from, promise, enough })
+    }
+
+    /// Starts a lease once a majority of the voters has answered the latest attempt of a read round, each with a
+    /// promise that is at least as long as this leader requires.
+    fn count_answers(&mut self, current: Option<LeaseConditions>, configuration: &Configuration) {
+        let Some(LeaseRound { conditions, answered, .. }) = &self.asked else { return };
+        let Some(current) = current else { return };
+
+        // One list of voters is enough, because the conditions exclude a joint configuration.
+        let agrees = |id: &u64| *id == self.id || answered.contains(id);
+        if quorum::has_majority(configuration.voters(), agrees) && conditions.still_hold(&current) {
+            self.held = Some(*conditions);
+            self.asked = None;
+        }
     }
 }
 
@@ -186,7 +270,7 @@ impl Core {
     /// answered before it was requested. Otherwise a time slightly in the past does no harm: a lease also starts at
     /// this time, before its heartbeats are sent.
     pub const fn set_time(&mut self, now: Duration) {
-        self.lease.now = now;
+        self.now = now;
     }
 
     /// Whether a promise to a leader is in force: this node votes for no other node and does not campaign. Meanwhile
@@ -194,7 +278,7 @@ impl Core {
     #[doc(alias = "holds_vote_promise")]
     #[must_use]
     pub const fn is_bound(&self) -> bool {
-        self.lease.bound > 0
+        self.lease.is_bound()
     }
 
     pub(super) fn must_not_campaign(&self) -> bool {
@@ -205,110 +289,52 @@ impl Core {
     /// ([`handle_read`](Self::handle_read)), which may start the next lease. It is always `None` without
     /// [`Config::lease_reads`](crate::Config::lease_reads), on followers, and while no majority promises enough.
     pub fn lease_read(&mut self) -> Option<u64> {
-        let conditions = self.lease.held?;
         if !self.is_leased() {
             self.lease.held = None;
             return None;
         }
-        if self.lease.now.saturating_sub(conditions.from) >= self.lease.length / 2 {
-            self.reads.renew(); // renew after half of the lease, so that a steady stream of reads never waits
+        if self.lease.is_renewal_due(self.now) {
+            self.reads.renew();
         }
         Some(self.raw.raft.raft_log.committed)
     }
 
     pub(super) fn is_leased(&self) -> bool {
-        let Lease { held, now, length, .. } = &self.lease;
-        held.is_some_and(|conditions| {
-            now.saturating_sub(conditions.from) < *length && self.conditions_hold(&conditions)
-        })
+        self.lease.is_held(self.lease_conditions())
     }
 
-    /// Whether the conditions under which the round began still hold.
-    fn conditions_hold(&self, conditions: &LeaseConditions) -> bool {
+    /// The present conditions; `None` if this node can have no lease now.
+    fn lease_conditions(&self) -> Option<LeaseConditions> {
         let raft = &self.raw.raft;
-        raft.state == StateRole::Leader
+        let may_have_lease = raft.state == StateRole::Leader
             && self.is_driven()
-            && raft.term == conditions.term
             && raft.term != self.lease.transfer
-            && self.change_applied() == conditions.change
             && !raft.has_pending_conf()
-            && !self.configuration.is_joint()
+            && !self.configuration.is_joint();
+        let change = self.change_applied();
+        may_have_lease.then_some(LeaseConditions { term: raft.term, change, time: self.now })
     }
 
     /// Starts to collect the promises for an attempt of a read round.
     pub(super) fn lease_asked(&mut self, context: &[u8]) {
-        let conditions = LeaseConditions {
-            term: self.raw.raft.term,
-            change: self.change_applied(),
-            from: self.lease.now,
-        };
-        let asks = self.lease.is_on() && self.conditions_hold(&conditions);
-        self.lease.asked = asks.then(|| LeaseRound {
-            context: context.to_vec(),
-            conditions,
-            answered: BTreeSet::new(),
-        });
-        self.lease_answered(); // a sole voter needs no answers
+        let current = self.lease_conditions();
+        self.lease.begin_round(context, current);
+        self.lease.count_answers(current, &self.configuration); // a sole voter needs no answers
     }
 
-    /// Starts a lease once a majority of the voters has answered the latest attempt of a read round, each with a
-    /// promise that is at least as long as this leader requires.
-    fn lease_answered(&mut self) {
-        let Some(LeaseRound { conditions, answered, .. }) = &self.lease.asked else { return };
-
-        // One list of voters is enough, because the conditions exclude a joint configuration.
-        let agrees = |id: &u64| *id == self.lease.id || answered.contains(id);
-        if quorum::has_majority(self.configuration.voters(), agrees)
-            && self.conditions_hold(conditions)
-        {
-            self.lease.held = Some(*conditions);
-            self.lease.asked = None;
-        }
-    }
-
-    /// Records the promise in a voter's answer to a heartbeat.
+    /// Gives a voter's answer to a heartbeat to the lease.
     pub(super) fn promise_heard(&mut self, message: &Message) {
-        let from = message.from;
         if message.get_msg_type() != MessageType::MsgHeartbeatResponse
             || self.raw.raft.state != StateRole::Leader
             || !self.lease.is_on()
-            || !self.configuration.voters().contains(&from)
+            || !self.configuration.voters().contains(&message.from)
         {
             return;
         }
 
-        let Lease { promise: required, asked, promises, .. } = &mut self.lease;
-        let promise = wire::promise(message);
-        let enough = promise >= *required;
-        let before = promises.insert(from, promise);
-        if before.is_none_or(|before| before >= *required) != enough {
-            self.events.push_back(Event::Promise { by: from, promise, enough });
-        }
-
-        if enough
-            && let Some(asked) = asked
-            && message.context[..] == asked.context[..]
-        {
-            asked.answered.insert(from);
-            self.lease_answered();
-        }
-    }
-
-    /// Refuses to vote while a promise forbids it, and renews the promise when the leader is heard.
-    pub(super) fn keep_promise(&mut self, message: &Message) -> Result<(), StepError> {
-        match message.get_msg_type() {
-            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-                if self.is_bound() && message.context[..] != *CAMPAIGN_TRANSFER =>
-            {
-                Err(Refused::NotNow("the leader was promised that nobody else gets a vote").into())
-            }
-            MessageType::MsgHeartbeat | MessageType::MsgAppend | MessageType::MsgSnapshot
-                if message.term >= self.raw.raft.term =>
-            {
-                self.lease.heard();
-                Ok(())
-            }
-            _ => Ok(()),
+        let current = self.lease_conditions();
+        if let Some(event) = self.lease.note_promise(message, current, &self.configuration) {
+            self.events.push_back(event);
         }
     }
 }

@@ -56,7 +56,7 @@ impl Core {
         }
 
         self.end_snapshot_request(&message);
-        self.keep_promise(&message)?;
+        self.lease.keep_promise(&message, self.raw.raft.term)?;
         self.promise_heard(&message);
         if message.get_msg_type() == MessageType::MsgTimeoutNow && self.would_win_too_early() {
             return Err(Refused::NotNow("the log is not on disk to its end").into());
@@ -136,7 +136,7 @@ impl Core {
     pub fn handle_snapshot(&mut self, from: u64, mut message: Message) -> Result<(), StepError> {
         let may_change_history = self.check_history(&mut message)?;
         self.check(from, &message, !may_change_history)?;
-        self.keep_promise(&message)?;
+        self.lease.keep_promise(&message, self.raw.raft.term)?;
         self.commit_before_snapshot(&message, !may_change_history);
 
         let index = message.get_snapshot().get_metadata().index;

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use oarlock_membership::{Cluster, Configuration};
 use oarlock_wire::levels::Rises;
@@ -199,6 +200,8 @@ pub struct Core {
     group_commit: group_commit::GroupCommit,
     changes: members::PendingChanges,
     reads: reads::Reads,
+    /// The time, as last set by [`Core::set_time`].
+    now: Duration,
     lease: lease::Lease,
     priorities: priority::Priorities,
     future_voter: future_voter::FutureVoter,

@@ -311,7 +311,7 @@ impl Core {
         let mut free_slots = proposals.forwarded.free_slots((leader, term));
         // Uses half of the free slots, so that proposals that are lost each time do not block the others.
         for _ in 0..free_slots.div_ceil(2) {
-            let Some(forward) = proposals.forwarded.send_again(self.lease.now) else { break };
+            let Some(forward) = proposals.forwarded.send_again(self.now) else { break };
             self.events.push_back(Event::Forward { to: leader, forward });
             free_slots -= 1;
         }
@@ -319,7 +319,7 @@ impl Core {
         let free_slots = free_slots.min(proposals.waiting.len());
         for queued in proposals.waiting.drain(..free_slots).chain(proposals.changes.drain(..)) {
             let forward = Forward { term, ..queued.forward };
-            proposals.forwarded.send(forward.clone(), self.lease.now);
+            proposals.forwarded.send(forward.clone(), self.now);
             self.events.push_back(Event::Forward { to: leader, forward });
         }
     }
@@ -442,7 +442,7 @@ impl Core {
 
         let term = raft.term;
         let commands = batch.iter().filter(|queued| queued.is_own_command()).count();
-        self.group_commit.appended(commands, raft.raft_log.last_index(), self.lease.now);
+        self.group_commit.appended(commands, raft.raft_log.last_index(), self.now);
         self.inflight.pace(&mut self.raw.raft);
         for (index, Queued { from, bound, forward }) in (first..).zip(batch.drain(..)) {
             if from == 0 {

@@ -163,7 +163,7 @@ impl Core {
     /// Starts or repeats a round if one is due. The round waits while there is no leader, or while this leader has not
     /// committed an entry of its term, because raft-rs would drop the request silently.
     pub(super) fn flush_reads(&mut self) {
-        let now = self.lease.now;
+        let now = self.now;
         let overlaps = self.next_read_round().is_some_and(|due| due <= now);
         let reads = &mut self.reads;
         let is_wanted = !reads.waiting.is_empty() || reads.renewal;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use oarlock_membership::Configuration;
 use raft::RawNode;
@@ -94,6 +95,7 @@ impl Core {
             group_commit: group_commit::GroupCommit::default(),
             changes: members::PendingChanges::default(),
             reads: reads::Reads::new(recovered.id, recovered.incarnation, config.election_ticks),
+            now: Duration::ZERO,
             lease: lease::Lease::new(config, recovered),
             priorities: priority::Priorities::default(),
             future_voter: future_voter::FutureVoter::default(),

@@ -87,7 +87,7 @@ impl Core {
         self.tick_full_disk();
         self.tick_stuck();
         self.tick_reads();
-        self.proposals.forwarded.tick(self.lease.now);
+        self.proposals.forwarded.tick(self.now);
         self.tick_priorities();
         self.tick_future_voter();
         self.tick_promotions();
