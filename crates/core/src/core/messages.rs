@@ -104,12 +104,17 @@ impl Core {
 
     /// Records what an accepted message says about its sender, before raft-rs gets it. Returns whether it is a response
     /// that counts only for reads.
+    ///
+    /// The order of the calls matters in one place, which is marked. Otherwise none of them reads what another writes.
+    /// But they come before raft-rs's step: the priority decides the vote that the step may give, and flow control
+    /// compares an answer with the follower's earlier progress, and closes its window before the step can send.
     fn note_message(&mut self, message: &Message) -> bool {
         self.note_leader_commit(message);
         self.priorities.note_answer(message);
         self.full_disk.note_answer(message);
         self.update_priority(Some(message));
 
+        // The reads come first, because flow control must not count a response that is only for them.
         let is_only_for_reads = self.note_heartbeat_response(message);
         if !is_only_for_reads {
             self.inflight.note_answer(&mut self.raw.raft, message);
