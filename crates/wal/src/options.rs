@@ -1,15 +1,14 @@
 //! How to create, open and inspect a log.
 
-use std::ffi::OsString;
 use std::hash::{BuildHasher, Hasher};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::format::{BLOCK, Checkpoint, ChecksumKey, Encoder, Position, Staging, first_frame};
 use crate::log::Parts;
-use crate::recover::{Recovery, repair, resync_newest_footer};
-use crate::scan::{Scan, ScanMode, scan};
-use crate::segment::{DirLock, Files, Layout, Listing, MAX_READY, Pool, Segment, Surveyed, survey};
+use crate::recover::{Recovered, Recoverer, Recovery};
+use crate::scan::ScanMode;
+use crate::segment::{DirLock, Files, Layout, Listing, MAX_READY, Pool, Segment};
 use crate::vfs::{Access, RealVfs, Vfs};
 use crate::{Dump, EntryId, Error, Follow, HardState, Lsn, Observer, ReadOnly, SegmentId, Wal};
 
@@ -258,30 +257,10 @@ impl Options {
         let lock = self.lock(dir)?;
 
         let files = self.segment_files(Access::ReadWrite);
-        let (mut scan, mut recovery, mut spares, mut surveyed) = self.read_log(&files, dir)?;
-        let closed = scan.ends.last().is_some_and(|(active, _)| active.closed());
-
-        for name in &recovery.temporaries {
-            let path = dir.join(name);
-            self.vfs.remove(&path).map_err(Error::io("remove", &path))?;
-        }
-        let repaired = repair(
-            &*self.vfs,
-            dir,
-            &mut scan,
-            &mut surveyed,
-            &mut spares,
-            self.sync,
-            &mut recovery,
-        )?;
-        if repaired {
-            (scan, _, _, surveyed) = self.read_log(&files, dir)?;
-        }
-        if self.sync && !closed {
-            resync_newest_footer(&surveyed, &scan)?;
-        }
-        drop(surveyed);
-        recovery.log(dir);
+        let mode = if self.verify { ScanMode::Everything } else { ScanMode::Footers };
+        let recoverer = Recoverer::read(&files, dir, mode, self.sync)?;
+        let Recovered { mut scan, report, spares } = recoverer.recover()?;
+        report.log(dir);
         self.warn_if_unsafe(dir);
 
         let Some((active, _)) = scan.ends.last() else {
@@ -306,23 +285,9 @@ impl Options {
             active,
             unfinished: scan.unfinished,
             state: scan.state,
-            recovery,
+            recovery: report,
             observer: self.observer.clone(),
         }))
-    }
-
-    /// Lists, surveys and scans the segments in `dir`, and changes nothing. The names are those of the spare files.
-    fn read_log(
-        &self,
-        files: &Arc<Files>,
-        dir: &Path,
-    ) -> Result<(Scan, Recovery, Vec<OsString>, Vec<Surveyed>), Error> {
-        let mode = if self.verify { ScanMode::Everything } else { ScanMode::Footers };
-        let listing = Listing::read(&*self.vfs, dir)?.unwrap_or_default();
-        let surveyed = survey(files, dir, &listing.segments)?;
-        let scan = scan(&surveyed, mode)?;
-        let recovery = Recovery::of(&surveyed, &listing, &scan);
-        Ok((scan, recovery, listing.spares, surveyed))
     }
 
     /// Removes the prepared segments beyond `MAX_READY`, and those from the first one on that was prepared with a

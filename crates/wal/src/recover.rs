@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::format::{FRAMES_START, FooterState};
-use crate::scan::{Scan, TornBytes};
-use crate::segment::{Listing, Segment, Surveyed};
+use crate::scan::{Scan, ScanMode, TornBytes, scan};
+use crate::segment::{Files, Listing, Segment, Surveyed, survey};
 use crate::vfs::{Access, File, Vfs};
 use crate::{EntryId, Error, SegmentId};
 
@@ -120,90 +120,169 @@ impl TornTail {
     }
 }
 
-/// Cuts off a torn tail, and makes the valid frames durable. Returns whether it changed anything; the scan is outdated
-/// then, and a second one will find nothing to repair.
-///
-/// If the disk is full, it removes prepared segments and `spares`, and takes them out of the scan and of `spares`.
-pub(crate) fn repair(
-    vfs: &dyn Vfs,
-    dir: &Path,
-    scan: &mut Scan,
-    surveyed: &mut Vec<Surveyed>,
-    spares: &mut Vec<OsString>,
-    sync: bool,
-    report: &mut Recovery,
-) -> Result<bool, Error> {
-    let Scan { torn_bytes, ready, ends, end, proven, state, .. } = scan;
-    let torn_ids: Vec<SegmentId> = torn_bytes.iter().map(|part| part.segment.id).collect();
-    let is_torn = |segment: &Segment| torn_ids.contains(&segment.id);
-    let first = ready.iter().position(|segment| is_torn(segment)).unwrap_or(ready.len());
-
-    // Segments that hold pieces of the tail are removed, but only after all pieces have durable copies.
-    let keep = ready.iter().rposition(|segment| is_torn(segment)).map_or(0, |last| last + 1);
-    let mut reclaimable = Reclaimable { vfs, dir, ready, keep, surveyed, spares, sync };
-    if let Some(tail) = &mut report.torn {
-        for part in &*torn_bytes {
-            tail.set_aside.push(reclaimable.retry_with_space(|| set_aside(vfs, dir, part, sync))?);
-        }
-        // The scan must not hold a removed file open, or its space is not freed.
-        torn_bytes.retain(|part| reclaimable.ready.iter().all(|ready| ready.id != part.segment.id));
-    }
-
-    if sync {
-        // This also covers a segment that was renamed to its final name just before the process died.
-        vfs.sync_dir(dir).map_err(Error::io("sync", dir))?;
-    }
-
-    // Newest first, so that no crash leaves a hole.
-    reclaimable.keep = first;
-    while reclaimable.ready.len() > first {
-        reclaimable.drop_ready()?;
-    }
-    reclaimable.keep = 0;
-
-    let mut active = ends.last().map(|(segment, _)| segment);
-    for (segment, at) in &*ends {
-        let from = match segment.id.cmp(&proven.segment()) {
-            Ordering::Less => *at,
-            Ordering::Equal => proven.offset().max(FRAMES_START),
-            Ordering::Greater => FRAMES_START,
-        };
-        let unproven = if sync { at.saturating_sub(from) } else { 0 };
-        if unproven > 0 || is_torn(segment) {
-            let durable = Some(*end).filter(|all| sync && all.lsn.segment() == segment.id);
-            // A footer is written only for durable frames, and the scan may have skipped them.
-            let from =
-                if state.index.footer_len(segment.id).is_some() { *at } else { from.min(*at) };
-            reclaimable.retry_with_space(|| segment.replace(dir, from..*at, durable, sync))?;
-            report.rewritten += u64::from(unproven);
-            active = active.filter(|active| active.id != segment.id);
-        }
-    }
-
-    // If the log was closed at its end, that mark must be cleared before anything is written behind it.
-    if let Some(active) = active
-        && (sync || active.closed())
-    {
-        active.reopen(*end, sync)?;
-    }
-    Ok(report.torn.is_some() || report.rewritten > 0)
-}
-
-/// The files that recovery may remove when the disk is full, so that a full disk does not keep the log from opening.
-struct Reclaimable<'a> {
+/// A log that has been read, and that may still need repairs. Its owner holds the directory's lock.
+pub(crate) struct Recoverer<'a> {
+    files: &'a Arc<Files>,
     vfs: &'a dyn Vfs,
     dir: &'a Path,
-    /// Prepared segments; the first `keep` of them must stay.
-    ready: &'a mut Vec<Arc<Segment>>,
-    keep: usize,
-    /// The opened segments, each of which keeps its file open.
-    surveyed: &'a mut Vec<Surveyed>,
-    spares: &'a mut Vec<OsString>,
+    mode: ScanMode,
     sync: bool,
+    /// The opened segments, each of which keeps its file open.
+    surveyed: Vec<Surveyed>,
+    /// The names of the released segments that are kept to be recycled.
+    spares: Vec<OsString>,
+    report: Recovery,
+    scan: Scan,
 }
 
-impl Reclaimable<'_> {
-    /// Repeats `attempt` until there is enough space, or no file is left to remove.
+/// A log that needs no more repairs. It lacks the prepared segments and spares that were removed to make room.
+pub(crate) struct Recovered {
+    pub(crate) scan: Scan,
+    pub(crate) report: Recovery,
+    pub(crate) spares: Vec<OsString>,
+}
+
+impl<'a> Recoverer<'a> {
+    /// Lists, surveys and scans the segments in `dir`, and changes nothing.
+    pub(crate) fn read(
+        files: &'a Arc<Files>,
+        dir: &'a Path,
+        mode: ScanMode,
+        sync: bool,
+    ) -> Result<Self, Error> {
+        let vfs = &*files.vfs;
+        let listing = Listing::read(vfs, dir)?.unwrap_or_default();
+        let surveyed = survey(files, dir, &listing.segments)?;
+        let scan = scan(&surveyed, mode)?;
+        let report = Recovery::of(&surveyed, &listing, &scan);
+        Ok(Self { files, vfs, dir, mode, sync, surveyed, spares: listing.spares, report, scan })
+    }
+
+    /// Cuts off a torn tail, and makes the valid frames durable.
+    pub(crate) fn recover(mut self) -> Result<Recovered, Error> {
+        let was_closed = self.scan.ends.last().is_some_and(|(active, _)| active.closed());
+        self.remove_temporaries()?;
+
+        // No piece of the tail is removed before all pieces have durable copies.
+        self.set_tail_aside()?;
+        if self.sync {
+            // This also covers a segment that was renamed to its final name just before the process died.
+            self.vfs.sync_dir(self.dir).map_err(Error::io("sync", self.dir))?;
+        }
+
+        self.remove_torn_prepared()?;
+        let replaced = self.rewrite_unproven()?;
+        self.reopen_slot(&replaced)?;
+
+        let is_scan_outdated = self.report.torn.is_some() || self.report.rewritten > 0;
+        if is_scan_outdated {
+            self.read_again()?;
+        }
+        if self.sync && !was_closed {
+            self.resync_newest_footer()?;
+        }
+        Ok(Recovered { scan: self.scan, report: self.report, spares: self.spares })
+    }
+
+    fn remove_temporaries(&self) -> Result<(), Error> {
+        for name in &self.report.temporaries {
+            let path = self.dir.join(name);
+            self.vfs.remove(&path).map_err(Error::io("remove", &path))?;
+        }
+        Ok(())
+    }
+
+    /// Copies each piece of the torn tail to a file beside the log.
+    fn set_tail_aside(&mut self) -> Result<(), Error> {
+        let Self { vfs, dir, sync, .. } = *self;
+        for part in self.scan.torn_bytes.clone() {
+            let copy = self.retry_with_space(|| set_aside(vfs, dir, &part, sync))?;
+            if let Some(tail) = &mut self.report.torn {
+                tail.set_aside.push(copy);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the prepared segments from the first one on that holds a piece of the tail.
+    fn remove_torn_prepared(&mut self) -> Result<(), Error> {
+        // Newest first, so that no crash leaves a hole.
+        while self.scan.ready.iter().any(|segment| self.is_torn(segment)) {
+            self.remove_newest_prepared()?;
+        }
+        Ok(())
+    }
+
+    /// Replaces each segment that holds a piece of the tail, or frames that are not proven to be durable, with a
+    /// durable copy of its valid frames. Returns the segments that it replaced.
+    fn rewrite_unproven(&mut self) -> Result<Vec<SegmentId>, Error> {
+        let Self { dir, sync, .. } = *self;
+        let Scan { end, proven, .. } = self.scan;
+
+        let mut replaced = Vec::new();
+        for (segment, at) in self.scan.ends.clone() {
+            let from = match segment.id.cmp(&proven.segment()) {
+                Ordering::Less => at,
+                Ordering::Equal => proven.offset().max(FRAMES_START),
+                Ordering::Greater => FRAMES_START,
+            };
+            let unproven = if sync { at.saturating_sub(from) } else { 0 };
+            if unproven == 0 && !self.is_torn(&segment) {
+                continue;
+            }
+
+            // A footer is written only for durable frames, and the scan may have skipped them.
+            let has_footer = self.scan.state.index.footer_len(segment.id).is_some();
+            let from = if has_footer { at } else { from.min(at) };
+            let durable = (sync && end.lsn.segment() == segment.id).then_some(end);
+            self.retry_with_space(|| segment.replace(dir, from..at, durable, sync))?;
+
+            self.report.rewritten += u64::from(unproven);
+            replaced.push(segment.id);
+        }
+        Ok(replaced)
+    }
+
+    /// Marks the log as open in a slot of the active segment. A `replaced` segment has such a slot already.
+    fn reopen_slot(&self, replaced: &[SegmentId]) -> Result<(), Error> {
+        // If the log was closed at its end, that mark must be cleared before anything is written behind it.
+        if let Some((active, _)) = self.scan.ends.last()
+            && !replaced.contains(&active.id)
+            && (self.sync || active.closed())
+        {
+            active.reopen(self.scan.end, self.sync)?;
+        }
+        Ok(())
+    }
+
+    /// Scans the repaired files, which have nothing left to repair. The report stays that of the first scan.
+    fn read_again(&mut self) -> Result<(), Error> {
+        let repaired = Self::read(self.files, self.dir, self.mode, self.sync)?;
+        self.scan = repaired.scan;
+        self.surveyed = repaired.surveyed;
+        Ok(())
+    }
+
+    /// Makes the newest footer durable, and its mark slot. Older footers are durable, because each is synced before the
+    /// next one is written.
+    fn resync_newest_footer(&self) -> Result<(), Error> {
+        let newest = self.surveyed.iter().rev().find(|one| one.footer != FooterState::Missing);
+        match newest.map(|one| (&one.segment, one.footer)) {
+            Some((segment, FooterState::Valid(trailer))) => {
+                let is_used = self.scan.state.index.footer_len(segment.id).is_some();
+                segment.rewrite_footer(&trailer, is_used)
+            }
+            _ => Ok(()), // a footer that does not read back is written again later
+        }
+    }
+
+    /// Whether `segment` holds a piece of the torn tail.
+    fn is_torn(&self, segment: &Segment) -> bool {
+        self.scan.torn_bytes.iter().any(|part| part.segment.id == segment.id)
+    }
+
+    /// Repeats `attempt` until there is enough space, or no file is left to remove. A full disk must not keep the log
+    /// from opening.
     fn retry_with_space<T>(
         &mut self,
         mut attempt: impl FnMut() -> Result<T, Error>,
@@ -221,11 +300,14 @@ impl Reclaimable<'_> {
         }
     }
 
-    /// Removes the newest prepared segment that may go, or else a spare. Returns whether there was one.
+    /// Removes the newest prepared segment, or else a spare. Returns whether there was one to remove.
     fn remove_one_file(&mut self) -> Result<bool, Error> {
-        if self.ready.len() > self.keep {
-            return self.drop_ready().map(|()| true);
+        // A segment with a piece of the tail stays, because that piece may have no durable copy yet.
+        if self.scan.ready.last().is_some_and(|newest| !self.is_torn(newest)) {
+            self.remove_newest_prepared()?;
+            return Ok(true);
         }
+
         let Some(spare) = self.spares.pop().map(|name| self.dir.join(name)) else {
             return Ok(false);
         };
@@ -233,9 +315,11 @@ impl Reclaimable<'_> {
         Ok(true)
     }
 
-    fn drop_ready(&mut self) -> Result<(), Error> {
-        let Some(newest) = self.ready.pop() else { return Ok(()) };
+    fn remove_newest_prepared(&mut self) -> Result<(), Error> {
+        let Some(newest) = self.scan.ready.pop() else { return Ok(()) };
+
         // A removed file takes space while it is open.
+        self.scan.torn_bytes.retain(|part| part.segment.id != newest.id);
         self.surveyed.retain(|one| one.segment.id != newest.id);
         newest.remove(self.vfs, self.dir, self.sync)
     }
@@ -285,18 +369,5 @@ fn create_copy_file(
         name = path.as_os_str().to_owned().into();
         name.as_mut_os_string().push(format!("-{tries}"));
         tries += 1;
-    }
-}
-
-/// Makes the newest footer durable, and its mark slot. Older footers are durable, because each is synced before the
-/// next one is written.
-pub(crate) fn resync_newest_footer(segments: &[Surveyed], scan: &Scan) -> Result<(), Error> {
-    let newest = segments.iter().rev().find(|one| one.footer != FooterState::Missing);
-    match newest.map(|one| (&one.segment, one.footer)) {
-        Some((segment, FooterState::Valid(trailer))) => {
-            let is_used = scan.state.index.footer_len(segment.id).is_some();
-            segment.rewrite_footer(&trailer, is_used)
-        }
-        _ => Ok(()), // a footer that does not read back is written again later
     }
 }

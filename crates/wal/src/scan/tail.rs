@@ -15,7 +15,7 @@ const OVERLAP: u32 = FRAME_HEADER as u32 - 8;
 
 /// The torn bytes in one segment: from the first invalid byte to the last that is not zero. In a recycled segment, to
 /// the end of the last frame whose header reads back.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct TornBytes {
     pub(crate) segment: Arc<Segment>,
     pub(crate) start: u32,
