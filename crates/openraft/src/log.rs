@@ -24,8 +24,6 @@ const KIND_ENTRY: u8 = 0;
 const KIND_END_MARKER: u8 = 1;
 /// The term of every WAL entry. openraft's terms are in the payloads, and need not be numbers.
 pub(crate) const TERM: u64 = 1;
-/// The bytes that an entry takes of [`Wal::batch_limit`], beside its payload.
-const ENTRY_OVERHEAD: u64 = 32;
 /// The bytes of entries that are read for one message to a follower, unless a single entry is larger.
 pub(crate) const MAX_REPLICATION_BYTES: u64 = 1 << 20;
 /// The appends that may wait for a sync. A further one waits for room.
@@ -179,7 +177,7 @@ impl<T: Types> Log<T> {
 
     /// The record of `entry`, and whether that comes back unchanged.
     pub(crate) fn record(&self, entry: &T::Entry) -> Result<(Entry, Result<(), Error>), Error> {
-        let limit = self.wal.batch_limit().saturating_sub(ENTRY_OVERHEAD);
+        let limit = self.wal.batch_limit().saturating_sub(Wal::ENTRY_OVERHEAD);
         let encoded = (self.codec().encode_entry)(entry, limit)?;
         let position = position(T::index(&T::log_id(entry)));
         Ok((Entry::new(position, TERM, KIND_ENTRY, encoded.bytes), encoded.unchanged))
@@ -209,7 +207,7 @@ impl<T: Types> Log<T> {
         // A batch must fit into a segment. A crash between two batches leaves a prefix of the entries, as Raft allows.
         let mut rest = &records[..];
         loop {
-            let (batch, later) = rest.split_at(batch_len(rest, self.wal.batch_limit()));
+            let (batch, later) = rest.split_at(self.wal.next_batch_len(rest));
             let ticket = self.wal.append(&Batch::of(batch))?;
             if later.is_empty() {
                 return Ok(ticket);
@@ -374,14 +372,4 @@ pub(crate) fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
         Bound::Excluded(index) => start..*index,
         Bound::Unbounded => start..u64::MAX,
     }
-}
-
-/// How many of `records` go into one batch of `limit` bytes. The first always does; the WAL refuses it if too large.
-fn batch_len(records: &[Entry], limit: u64) -> usize {
-    let mut bytes = 0;
-    let first_beyond = records.iter().position(|record| {
-        bytes += record.data.len() as u64 + ENTRY_OVERHEAD;
-        bytes > limit
-    });
-    first_beyond.map_or(records.len(), |count| count.max(1))
 }

@@ -11,26 +11,6 @@ const HAS_CONTEXT: u8 = 1 << 2;
 /// Flag: raft-rs's field `sync_log`, which it only passes on.
 const SYNC_LOG: u8 = 1 << 3;
 
-/// The bytes that an entry takes of a batch's limit, beside its payload.
-const OVERHEAD: u64 = 32;
-
-/// How many of `records` go into the next batch. The first always does, and the log refuses it if it is too large.
-pub(crate) fn batch_len(log: &wal::Wal, records: &[wal::Entry]) -> usize {
-    if records.len() <= 1 {
-        return records.len();
-    }
-
-    let limit = log.batch_limit();
-    let mut bytes = 0;
-    for (count, record) in records.iter().enumerate() {
-        bytes += record.data.len() as u64 + OVERHEAD;
-        if bytes > limit {
-            return count.max(1);
-        }
-    }
-    records.len()
-}
-
 /// Converts bytes from or to those of either codec.
 pub(crate) fn convert<A, B: From<A>>(bytes: A) -> B {
     bytes.into()

@@ -451,7 +451,7 @@ fn copy_entries(source: &impl Storage, log: &Wal, last: u64) -> Result<Changes, 
 /// Appends `records` in as many batches as the log's limit needs.
 fn append_all(log: &Wal, mut records: &[wal::Entry]) -> Result<(), Error> {
     while !records.is_empty() {
-        let (batch, rest) = records.split_at(entry::batch_len(log, records));
+        let (batch, rest) = records.split_at(log.next_batch_len(records));
         let _ = log.append(&Batch::of(batch))?;
         records = rest;
     }

@@ -208,7 +208,7 @@ impl DiskStorage {
         let wanted = hard_state_to_write(before, hard_state, deferred_commit, last)?;
 
         loop {
-            let (batch, later) = rest.split_at(entry::batch_len(self.log(), rest));
+            let (batch, later) = rest.split_at(self.log().next_batch_len(rest));
             // Each batch has the hard state, as far as its entries justify the commit index (R1).
             let last = batch.last().map_or(u64::MAX, |last| last.index);
             let hard_state =

@@ -116,6 +116,9 @@ pub(crate) struct Parts {
 }
 
 impl Wal {
+    /// The bytes that an entry takes of the [`batch_limit`](Self::batch_limit), beside its payload.
+    pub const ENTRY_OVERHEAD: u64 = 32;
+
     pub(crate) fn assemble(parts: Parts) -> Self {
         let Parts { state, end, proven, active, pool, unfinished, recovery, observer } = parts;
         let commit = Commit::new(end, proven, pool.layout.sync);
@@ -440,14 +443,52 @@ impl Wal {
         self.inner.state.read().index.release_point(bytes)
     }
 
-    /// The largest sum of payloads that one batch can hold, in bytes; count 32 more for each entry. A batch must fit
-    /// into one segment, so this is about the segment size. [`append`](Self::append) refuses larger ones with
-    /// [`Error::TooLarge`].
+    /// The largest sum of payloads that one batch can hold, in bytes; count [`ENTRY_OVERHEAD`](Self::ENTRY_OVERHEAD)
+    /// more for each entry. A batch must fit into one segment, so this is about the segment size.
+    /// [`append`](Self::append) refuses larger ones with [`Error::TooLarge`].
     #[must_use]
     pub fn batch_limit(&self) -> u64 {
         let head = checkpoint_len(&self.inner.state.read().checkpoint());
         let capacity = u64::from(self.inner.pool.layout.segment_size - FRAMES_START);
         capacity.saturating_sub(head + BATCH_OVERHEAD)
+    }
+
+    /// How many of `entries`, from the first on, fit into one batch under the [`batch_limit`](Self::batch_limit). The
+    /// first entry always counts, so that a caller makes progress; [`append`](Self::append) refuses it if it is too
+    /// large. A crash between two batches may keep only the first.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// use oarlock_wal::{Batch, Entry, Options};
+    ///
+    /// let log = Options::new().segment_size(64 << 10).create(dir.path(), b"member 1")?;
+    /// let entries: Vec<_> = (1..=5).map(|index| Entry::new(index, 1, 0, vec![0; 20_000])).collect();
+    /// assert_eq!(log.next_batch_len(&entries), 2);
+    ///
+    /// let mut rest = &entries[..];
+    /// while !rest.is_empty() {
+    ///     let (batch, later) = rest.split_at(log.next_batch_len(rest));
+    ///     let _ = log.append(&Batch::of(batch))?;
+    ///     rest = later;
+    /// }
+    /// log.sync()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn next_batch_len(&self, entries: &[Entry]) -> usize {
+        if entries.len() <= 1 {
+            return entries.len(); // without the lock that the limit needs
+        }
+
+        let limit = self.batch_limit();
+        let mut bytes = 0;
+        for (count, entry) in entries.iter().enumerate() {
+            bytes += entry.data.len() as u64 + Self::ENTRY_OVERHEAD;
+            if bytes > limit {
+                return count.max(1);
+            }
+        }
+        entries.len()
     }
 
     /// The size of the log's files in bytes, prepared segments included. Released segments do not count, whether they
