@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use oarlock_wal::{Batch, SnapshotMark};
+use oarlock_wal::{Batch, ImportPace, SnapshotMark};
 
 use super::each_version::{LogIdOf, applied, covered};
 use super::raft::storage::{RaftLogStorage, RaftStateMachine};
@@ -16,13 +16,6 @@ use crate::codec::{IMPORTING, Metadata, Types};
 use crate::log::{Log, TERM, position};
 use crate::owner::{Found, discover};
 use crate::{Encoding, Error, Options};
-
-/// The bytes that one read of the source aims at.
-const READ_BYTES: u64 = 4 << 20;
-/// The most entries of one read, since a source may return all that it is asked for, however large.
-const READ_ENTRIES: u64 = 16;
-/// The bytes between two syncs. The log keeps the index of a segment in memory until that is durable.
-const SYNC_BYTES: u64 = 32 << 20;
 
 /// What a source says about itself.
 #[derive(PartialEq)]
@@ -188,23 +181,18 @@ async fn copy_entries<C: RaftTypeConfig>(
     log: &Arc<Log<Of<C>>>,
     mut left: Range<u64>,
 ) -> Result<(), Error> {
-    let mut count = 1;
-    let mut largest = 1;
-    let mut unsynced = 0;
+    let mut pace = ImportPace::default();
     while !left.is_empty() {
-        let wanted = left.start..left.start.saturating_add(count).min(left.end);
+        let wanted = left.start..left.start.saturating_add(pace.next_read()).min(left.end);
         let entries = read(source, wanted.clone()).await?;
-        for size in log.run(move |log| write(log, wanted, entries)).await? {
-            left.start += 1;
-            largest = largest.max(size);
-            unsynced += size;
-        }
+        let sizes = log.run(move |log| write(log, wanted, entries)).await?;
+        left.start += sizes.len() as u64;
 
-        if unsynced >= SYNC_BYTES {
+        pace.note_copied(sizes);
+        if pace.is_sync_due() {
             log.run(|log| Ok(log.wal.sync()?)).await?;
-            unsynced = 0;
+            pace.note_synced();
         }
-        count = (READ_BYTES / largest).clamp(1, READ_ENTRIES.min(count * 2));
     }
     Ok(())
 }

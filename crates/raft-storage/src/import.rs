@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::path::Path;
 
-use oarlock_wal::{self as wal, Batch, EntryId, Maintainer, SnapshotMark, Wal};
+use oarlock_wal::{self as wal, Batch, EntryId, ImportPace, Maintainer, SnapshotMark, Wal};
 use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 use raft::eraftpb::{ConfState, HardState, Snapshot};
 use raft::{Config, GetEntriesContext, Storage, StorageError};
@@ -12,13 +12,6 @@ use raft::{Config, GetEntriesContext, Storage, StorageError};
 use crate::metadata::{IMPORTING, Metadata};
 use crate::snapshots::write_file;
 use crate::{DiskStorage, Error, Options, entry};
-
-/// The bytes that one read of the source aims at.
-const READ_BYTES: u64 = 4 << 20;
-/// The most entries of one read, since a source may return all that it is asked for, however large.
-const READ_ENTRIES: u64 = 16;
-/// The bytes between two syncs. The log keeps the index of a segment in memory until that is durable.
-const SYNC_BYTES: u64 = 32 << 20;
 
 /// The [steps](entry::steps) of the conf changes in a log, by index.
 type Changes = BTreeMap<u64, Option<Vec<(u64, i32)>>>;
@@ -411,13 +404,12 @@ fn begin(log: &Wal, dir: &Path, base: EntryId) -> Result<(), Error> {
 /// Appends the source's entries up to `last`. Returns the conf changes among them.
 fn copy_entries(source: &impl Storage, log: &Wal, last: u64) -> Result<Changes, Error> {
     let mut changes = Changes::new();
-    let mut count = 1;
-    let mut largest = 1;
-    let mut unsynced = 0;
+    let mut pace = ImportPace::default();
     while log.last_index() < last {
         let low = log.last_index() + 1;
-        let high = low.saturating_add(count).min(last.saturating_add(1));
-        let read = source.entries(low, high, READ_BYTES, GetEntriesContext::empty(false));
+        let high = low.saturating_add(pace.next_read()).min(last.saturating_add(1));
+        let read =
+            source.entries(low, high, ImportPace::READ_BYTES, GetEntriesContext::empty(false));
 
         let mut records = Vec::new();
         for (index, entry) in (low..high).zip(read.map_err(unreadable)?) {
@@ -428,8 +420,6 @@ fn copy_entries(source: &impl Storage, log: &Wal, last: u64) -> Result<Changes, 
             if entry::is_conf_change(record.kind) {
                 changes.insert(index, entry::steps(&entry));
             }
-            largest = largest.max(record.data.len() as u64);
-            unsynced += record.data.len() as u64;
             records.push(record);
         }
         if records.is_empty() {
@@ -439,11 +429,11 @@ fn copy_entries(source: &impl Storage, log: &Wal, last: u64) -> Result<Changes, 
         }
 
         append_all(log, &records)?;
-        if unsynced >= SYNC_BYTES {
+        pace.note_copied(records.iter().map(|record| record.data.len() as u64));
+        if pace.is_sync_due() {
             log.sync()?;
-            unsynced = 0;
+            pace.note_synced();
         }
-        count = (READ_BYTES / largest).clamp(1, READ_ENTRIES.min(count * 2));
     }
     Ok(changes)
 }

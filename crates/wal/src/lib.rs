@@ -64,6 +64,10 @@ pub mod examine;
 mod format;
 pub use format::FORMAT_VERSION;
 
+mod import;
+#[doc(hidden)]
+pub use import::ImportPace;
+
 mod index;
 
 mod log;
