@@ -148,7 +148,7 @@ impl Inner {
             return Ok(false);
         }
 
-        let wrote = self.or_poison(active.write_slot(durable, closing, true))?;
+        let wrote = self.or_poison(active.write_slot(durable, closing))?;
         self.counters.marks.fetch_add(wrote.into(), Ordering::Relaxed);
         Ok(wrote)
     }

@@ -300,15 +300,10 @@ impl Segment {
     /// Writes and syncs a mark slot, unless the newest one already covers `durable`. `clean` says that no frame follows
     /// `durable`. Because each slot is synced before the other is written, a crash can tear only one, with the header
     /// copy in its block. Returns whether it wrote.
-    pub(crate) fn write_slot(
-        &self,
-        durable: Position,
-        clean: bool,
-        sync: bool,
-    ) -> Result<bool, Error> {
+    pub(crate) fn write_slot(&self, durable: Position, clean: bool) -> Result<bool, Error> {
         self.unless_failed(|SyncState { slot, .. }| {
             let wrote = self.put_slot(slot, durable, clean)?;
-            if wrote && sync {
+            if wrote {
                 self.sync_file()?;
             }
             Ok(wrote)
