@@ -184,14 +184,15 @@ impl Files {
         .await
     }
 
-    /// Whether another state machine has saved here without a log, and still exists.
-    fn has_other_writer(&self) -> bool {
+    /// Takes the writer's lock, unless this state machine has it. Returns whether it has the lock now. It does not if
+    /// another state machine has saved here without a log, and still exists.
+    fn try_lock_writer(&self) -> bool {
         if self.running.get().is_none()
             && let Ok(lock) = self.disk.lock(&self.dir.join(".writer"))
         {
             self.running.get_or_init(|| lock);
         }
-        self.running.get().is_none()
+        self.running.get().is_some()
     }
 
     fn write(&self, next_index: u64, meta: &[u8], data: &[u8]) -> io::Result<()> {
@@ -204,7 +205,7 @@ impl Files {
 
         let store = snapshot::Options::new().vfs(self.disk.clone()).open(&self.dir)?;
         let newest = store.list().first().map_or(0, |newest| newest.index);
-        let is_shared = matches!(*claim, Claim::None) && self.has_other_writer();
+        let is_shared = matches!(*claim, Claim::None) && !self.try_lock_writer();
         // A file that this state machine has neither loaded nor saved may be another group's (R10).
         let is_unknown = newest > self.required();
         let is_outdated = newest > next_index;

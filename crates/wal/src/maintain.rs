@@ -4,6 +4,7 @@
 //! The maintainer finishes a long release, oldest file first. After a crash, the files that were left stay until the
 //! next release.
 
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
@@ -238,7 +239,7 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
 
         let done = do_chores(&wal, &mut warned);
         drop(wal);
-        if must_stop(done) {
+        if end_on_error(done).is_break() {
             return;
         }
 
@@ -256,7 +257,7 @@ fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
         // A slow sync does not make the log idle: the next sync would have to wait for the mark's.
         let idle = !has_advanced && !wal.commit.is_busy();
         if idle || due {
-            if must_stop(wal.idle()) {
+            if end_on_error(wal.idle()).is_break() {
                 return;
             }
             marked = Instant::now();
@@ -291,16 +292,16 @@ fn warn_unprepared(wal: &Inner, error: &Error) {
     log::warn!("{error}: {cause}; trying again; the log has room for {space} bytes until then");
 }
 
-/// Whether the log is closed or poisoned.
-fn must_stop<T>(done: Result<T, Error>) -> bool {
+/// Ends the maintenance after any error. Logs the error, unless it only says that the log has ended already.
+fn end_on_error<T>(done: Result<T, Error>) -> ControlFlow<()> {
     match done {
-        Ok(_) => false,
-        Err(Error::Closed | Error::Poisoned { .. } | Error::Displaced { .. }) => true,
+        Ok(_) => return ControlFlow::Continue(()),
+        Err(Error::Closed | Error::Poisoned { .. } | Error::Displaced { .. }) => {}
         Err(error) => {
             log::error!("the log's maintenance has ended, and the log refuses writes: {error}");
-            true
         }
     }
+    ControlFlow::Break(())
 }
 
 #[cfg(test)]

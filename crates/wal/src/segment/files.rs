@@ -96,9 +96,9 @@ impl Files {
         }
     }
 
-    /// Whether the next read may use a map. During a pause, it counts the read.
+    /// Counts a read against the pause, if there is one. Returns whether that read may use a map.
     #[inline]
-    fn may_map(&self) -> bool {
+    fn admit_view(&self) -> bool {
         let pause = self.pause.load(Ordering::Relaxed);
         if pause > 0 {
             // Threads may count two reads as one, which only makes the pause longer.
@@ -213,7 +213,7 @@ impl SegmentFile {
     #[inline]
     pub(super) fn view(&self, offset: u32, len: u32) -> io::Result<Option<Bytes>> {
         let view = match &*self.slot.read() {
-            Some(Handle { file, is_newest: true }) if self.files.may_map() => {
+            Some(Handle { file, is_newest: true }) if self.files.admit_view() => {
                 file.view(offset.into(), len as usize)
             }
             _ => return Ok(None),
