@@ -181,6 +181,9 @@ impl Walk {
 
     /// Follows the frames in `bytes`, which begin at the [next offset](Self::next_offset), and takes over the complete
     /// batches. Returns where and why the frames end, and whether that is inside a batch.
+    ///
+    /// `repair::diagnose` follows the same chain, so a change of these rules must be made there too. Its test
+    /// `a_start_and_the_diagnosis_agree` compares the two.
     fn read_frames(
         &mut self,
         surveyed: &Surveyed,

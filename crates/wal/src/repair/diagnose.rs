@@ -132,6 +132,9 @@ impl Walk {
     }
 
     /// Takes over the complete batches of a segment. Returns whether the next segment may continue the log.
+    ///
+    /// `scan` follows the same chain for a start. Unlike a start, this walk compares the marks before it replays a
+    /// batch, because it keeps the state before a fault. The test `a_start_and_the_diagnosis_agree` compares the two.
     fn frames(&mut self, segment: &Arc<Segment>, bytes: &[u8], slots: &BTreeMap<Lsn, u32>) -> bool {
         let oldest = self.kept.is_empty();
         let mut at = FRAMES_START;
@@ -285,3 +288,6 @@ impl Walk {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;
