@@ -11,11 +11,15 @@ use crate::format::u64_at;
 const SNAPSHOT_OFFSET: usize = 24;
 const CONFS_OFFSET: usize = 40;
 
+/// Begins the metadata of `oarlock-raft-storage`.
+const RAFT_RS_MAGIC: &[u8] = b"OARRAFT\x01";
 /// Begins the metadata of `oarlock-openraft`, unless that is JSON.
 const OPENRAFT_MAGIC: &[u8] = b"OAROPEN\x02";
 // How a log id of openraft begins in the two encodings of `oarlock-openraft`.
 const JSON_LOG_ID: &[u8] = br#"{"leader_id":"#;
 const MESSAGE_PACK_LOG_ID: &[u8] = b"\x82\xa9leader_id";
+/// The name of a log id's last field, as MessagePack writes it.
+const MESSAGE_PACK_INDEX_KEY: &[u8] = b"\xa5index";
 
 /// The crate that wrote a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,7 +39,7 @@ impl Owner {
     pub(super) fn of(metadata: &[u8]) -> Self {
         if metadata.starts_with(b"oarlock-grouplog") {
             Self::Groups
-        } else if metadata.starts_with(b"OARRAFT\x01") {
+        } else if metadata.starts_with(RAFT_RS_MAGIC) {
             Self::RaftRs
         } else if metadata.starts_with(OPENRAFT_MAGIC) || is_json_of_openraft(metadata) {
             Self::Openraft
@@ -76,7 +80,7 @@ pub(super) fn is_purge_mark(mark: &SnapshotMark, metadata: &[u8]) -> bool {
     }
 
     // MessagePack writes a small number as one byte, and any other in big-endian order after a tag.
-    let Some(bytes @ [_] | [_, bytes @ ..]) = after_last(&mark.conf, b"\xa5index") else {
+    let Some(bytes @ [_] | [_, bytes @ ..]) = after_last(&mark.conf, MESSAGE_PACK_INDEX_KEY) else {
         return false;
     };
     let encoded = bytes.iter().fold(0, |high, byte| (high << 8) | u64::from(*byte));
