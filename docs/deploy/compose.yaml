@@ -3,7 +3,7 @@
 #   docker compose -f docs/deploy/compose.yaml up --wait
 #
 # There is no TLS and there are no users. Every process on this machine, and every container in the members' network,
-# can read and change all keys. docs/operate/deploy.md has the procedures.
+# can read and change all keys. docs/operate/containers.md has the procedures.
 name: oarlock
 
 x-member: &member

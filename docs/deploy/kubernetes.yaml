@@ -1,7 +1,7 @@
 # Three members, in any namespace. Clients use http://oarlock-client:2379.
 #
 # There is no TLS, there are no users, and there is no network policy. Every pod of the Kubernetes cluster can read and
-# change all keys. docs/operate/deploy.md has the procedures.
+# change all keys. docs/operate/containers.md has the procedures.
 apiVersion: v1
 kind: Service
 metadata:

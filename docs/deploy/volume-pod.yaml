@@ -1,4 +1,4 @@
-# A pod with the volume and the user of a stopped member, for a restore or a rescue: see docs/operate/deploy.md.
+# A pod with the volume and the user of a stopped member, for a restore or a rescue: see docs/operate/containers.md.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -16,7 +16,7 @@ pub(super) fn warn(config: &Config) {
 }
 
 fn warning(quota: u64, limit: u64) -> Option<String> {
-    // "Plan memory and disk" in docs/operate/deploy.md.
+    // "Plan memory and disk" in docs/operate/sizing.md.
     let planned = (quota / 10).saturating_mul(21).saturating_add(500 << 20);
     if limit >= planned {
         return None;

@@ -49,7 +49,7 @@ impl Project {
 
     /// The manual's first block of commands that contains `words`.
     pub(super) fn manual(&self, words: &str) -> Outcome<String> {
-        let page = self.read("docs/operate/deploy.md")?;
+        let page = self.read("docs/operate/containers.md")?;
         let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("sh\n"));
         let block = blocks.find(|block| block.contains(words)).map(|block| block.trim().to_owned());
         block.ok_or_else(|| Failure::new(format!("the manual has no `{words}`")))

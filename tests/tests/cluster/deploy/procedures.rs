@@ -1,4 +1,4 @@
-//! The procedures of `docs/operate/deploy.md`, step by step.
+//! The procedures of `docs/operate/containers.md`, step by step.
 
 use super::{Deployment, Replica};
 use crate::repair::{BOUND, answer, voters};

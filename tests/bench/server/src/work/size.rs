@@ -31,7 +31,7 @@ pub(super) const SIZE: Work = Work {
     notes: "Half of the bytes are values of 1 KiB, and half of 8 KiB. 16 clients overwrite random keys, and compact \
             after each tenth of the state, which includes that history. *Heap* is resident memory without mapped \
             files. The returning member has missed so much that it needs the leader's snapshot. *Planned* follows \
-            [the advice on sizes](../operate/deploy.md#plan-memory-and-disk), whose fixed part weighs less in a larger \
+            [the advice on sizes](../operate/sizing.md#plan-memory-and-disk), whose fixed part weighs less in a larger \
             state. `--mebibytes` sets the size.",
     run: |setting, report| {
         let peaks = measure(&Contender::ours(setting.args)?, setting.dir, load(setting))?;
