@@ -626,6 +626,7 @@ mod tests {
                 ConfigError::LeaseWithoutTime { ticks: 5, slack: 5 },
             ),
         ];
+
         for (config, error) in cases {
             assert_eq!(config.validate(), Err(error));
         }

@@ -374,6 +374,7 @@ mod tests {
                 .expect_err("unreadable")
                 .to_string()
         };
+
         let add = ConfChangeType::AddNode;
         assert_eq!(v1(add, 0, b""), "conf change at index 5: changes node 0, which is nobody");
         assert_eq!(
@@ -385,10 +386,12 @@ mod tests {
             "conf change at index 5: 2 contexts for 1 steps"
         );
         assert!(v1(add, 1, b"{").starts_with("conf change at index 5: context: EOF"));
+
         let fault = |kind, data: &[u8]| read(kind, data).expect_err("unreadable").fault;
         assert!(matches!(fault(EntryKind::ConfChange, &[]), ReadFault::NoNode));
+        let unknown_type = [0x10, 3, 0x18, 1];
         assert!(matches!(
-            fault(EntryKind::ConfChange, &[0x10, 3, 0x18, 1]),
+            fault(EntryKind::ConfChange, &unknown_type),
             ReadFault::Record(RecordError::UnknownNumber { number: 3, .. })
         ));
         assert!(matches!(

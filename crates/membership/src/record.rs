@@ -387,8 +387,9 @@ mod tests {
                 "{bytes:?}"
             );
         }
+        let context_cut_off = [0x22, 9, 1];
         assert!(matches!(
-            ConfChange::decode_checked(&[0x22, 9, 1]),
+            ConfChange::decode_checked(&context_cut_off),
             Err(RecordError::Malformed { .. })
         ));
     }

@@ -112,6 +112,7 @@ fn sessions_are_the_same_after_a_restore_and_from_a_store() {
     let disk = Arc::<Disk>::default();
     let [mut running, mut restored, mut stored] = [(); 3].map(|()| Replica::in_memory());
     let mut repeated = 0;
+
     for index in 1..3000_u64 {
         let client = ClientId::new(index.saturating_sub(random.u64(..20)), TOKEN);
         let command = match random.u8(..20) {
@@ -129,10 +130,12 @@ fn sessions_are_the_same_after_a_restore_and_from_a_store() {
                 "a",
             )),
         };
+
         let content = image(&mut restored.machine);
         restored.machine = Replica::in_memory().machine;
         restored.machine.restore(SnapshotId::default(), &mut content.as_slice()).expect("restored");
         stored.machine = Sessions::new(Database::open(&disk, true)).expect("loaded");
+
         let outcome = running.apply(&command);
         assert_eq!(
             [&restored.apply(&command), &stored.apply(&command)],
@@ -141,6 +144,7 @@ fn sessions_are_the_same_after_a_restore_and_from_a_store() {
         );
         repeated += u32::from(matches!(outcome, Outcome::Repeated(_)));
     }
+
     assert!(repeated > 5, "{repeated}");
 }
 
@@ -148,7 +152,8 @@ fn sessions_are_the_same_after_a_restore_and_from_a_store() {
 fn bytes_that_are_cut_off_are_refused_and_plain_data_stays_plain() {
     let mut replica = Replica::in_memory();
     let request = SessionCommand::Request(replica.open().request("")).encode();
-    for len in b"\xffOARSES1".len()..request.len() {
+    let prefix = b"\xffOARSES1";
+    for len in prefix.len()..request.len() {
         assert_eq!(
             replica.apply_bytes(&request.slice(..len)),
             Outcome::Refused(Refusal::Malformed)

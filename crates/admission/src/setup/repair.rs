@@ -382,6 +382,7 @@ mod tests {
         let own = Owner { cluster: cluster.id(), member: a, birth: 7, rescues: 0 };
         let confirmed = Some(Confirmation { cluster: cluster.id(), epoch: 0, history: Some(5) });
         assert_eq!(claim(own).fit(&known, URL), ClaimMatch::Yes);
+
         let interrupted = Claim { confirmed, ..claim(own) };
         let early = confirmed.map(|confirmed| Confirmation { history: None, ..confirmed });
         let early = Claim { confirmed: early, ..claim(own) };
@@ -389,6 +390,7 @@ mod tests {
         let fits = [(&interrupted, &cluster), (&interrupted, &removed), (&early, &cluster)]
             .map(|(claim, theirs)| claim.fit(theirs, URL));
         assert_eq!(fits, [const { ClaimMatch::NotYet }; 3], "M22: it may have bootstrapped again");
+
         let unknown = Claim { confirmed, ..claim(Owner { member: 9, ..own }) };
         let with_history = |id| removed.clone().with_history(Some(History::new(id, 9)));
         assert_eq!(
@@ -398,6 +400,7 @@ mod tests {
         );
         assert_eq!(interrupted.fit(&with_history(5), URL), ClaimMatch::Yes);
         assert_eq!(interrupted.fit(&with_history(6), URL), ClaimMatch::No, "M22: another history");
+
         assert_eq!(claim(own).fit(&cluster, URL), ClaimMatch::NotYet);
         let rescued = claim(Owner { rescues: 1, ..own });
         assert_eq!(
@@ -411,6 +414,7 @@ mod tests {
             ClaimMatch::NotYet,
             "M22: a peer that lags undoes a removal"
         );
+
         for (owner, theirs, what) in [
             (own, &removed, "removed, or left out"),
             (Owner { birth: 9, ..own }, &known, "another history"),

@@ -404,8 +404,10 @@ fn it_always_reads_like_a_plain_list() {
         let (mut log, mut view) = view(0);
         let mut list: Vec<Entry> = Vec::new();
         let (mut before, mut before_term, mut term) = (0, 0, 1);
+
         // Writes that are in the log, but not yet reported to the view.
         let mut notices = Vec::new();
+
         for step in 0..60 {
             let last = before + list.len() as u64;
             match random.u8(0..10) {
@@ -450,6 +452,7 @@ fn it_always_reads_like_a_plain_list() {
                 }
                 _ => {}
             }
+
             let last = before + list.len() as u64;
             let context = format!("seed {seed}, step {step}");
             assert_eq!((view.first(), view.last()), (before + 1, last), "{context}");
@@ -459,6 +462,7 @@ fn it_always_reads_like_a_plain_list() {
                 list,
                 "{context}"
             );
+
             let low = random.u64(before + 1..=last + 1);
             let counted = view.changes.within(low, last + 1).count();
             assert_eq!(count_changes(&view, low, last + 1), counted, "{context}");

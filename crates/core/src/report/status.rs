@@ -346,9 +346,11 @@ mod tests {
             peers: vec![peer],
             ..Status::default()
         };
+
         let text = format!("{status:?}");
         assert!(text.contains("id: 8e9e05c52164694d, vote: 0, leader: ab,"), "{text}");
         assert!(text.contains("voters: [ab, 8e9e05c52164694d]"), "{text}");
+
         let json = serde_json::to_value(&status).expect("plain data");
         assert_eq!(json["id"], "8e9e05c52164694d");
         assert_eq!(json["voters"][0], "ab");
@@ -360,6 +362,7 @@ mod tests {
         );
         assert_eq!(format!("{} {}", peer["recently_active"], peer["inflight"]), "true 1");
         assert_eq!(json["stats"]["disk_stalls"], 0);
+
         let link = &json["links"][0];
         assert_eq!((&link["id"], &link["connected_ms"]), (&"ab".into(), &serde_json::Value::Null));
         assert_eq!(link["refused"]["reason"], "removed from the cluster");

@@ -337,6 +337,7 @@ fn a_joint_change_is_answered_when_it_is_left_again() {
     let mut sim = elected(3);
     let changes = vec![Change::AddVoter(member(4)), Change::Remove(3)];
     let id = sim.change(1, ChangeEntry::joint(changes, ConfChangeTransition::Auto));
+
     let mut was_joint = false;
     for _ in 0..50 {
         let packets = std::mem::take(&mut sim.net);
@@ -347,6 +348,7 @@ fn a_joint_change_is_answered_when_it_is_left_again() {
             sim.persist(id);
             sim.apply(id);
         }
+
         let joint = sim.node(1).core.configuration().is_joint();
         was_joint |= joint;
         assert!(
@@ -355,10 +357,12 @@ fn a_joint_change_is_answered_when_it_is_left_again() {
         );
     }
     assert!(was_joint);
+
     sim.settle();
     assert_eq!(sim.reports(1).changed.len(), 1);
     assert_eq!(sim.reports(1).changed[0].0, id);
     assert!(!sim.node(1).core.configuration().is_joint());
+
     sim.tick(1);
     sim.settle();
     let voters: Vec<u64> = sim.node(2).core.configuration().voters().iter().copied().collect();
@@ -544,11 +548,13 @@ fn what_is_committed_is_not_handed_on_again_wherever_it_stands() {
             }
         }
     }
+
     let mut sim = elected(3);
     sim.cut = vec![1];
     sim.propose(1, "first");
     sim.propose(1, "second"); // the next leader will append "first" at this index
     sim.settle();
+
     sim.elect(2);
     sim.cut.clear();
     for _ in 0..3 {
@@ -557,6 +563,7 @@ fn what_is_committed_is_not_handed_on_again_wherever_it_stands() {
     }
     assert_eq!(sim.lines(1), ["first", "second"], "both were handed on when they were lost");
     assert_eq!(sim.reports(1).forwards, 2);
+
     sim.elect(3);
     sim.propose(3, "third");
     for _ in 0..3 {

@@ -22,6 +22,7 @@ fn nobody_campaigns_over_a_conf_change_that_has_just_arrived() {
             sim.settle();
             while sim.apply(id) {}
         }
+
         // All members write, and member 2 does not apply.
         let run = |sim: &mut Sim| {
             for _ in 0..8 {
@@ -34,6 +35,7 @@ fn nobody_campaigns_over_a_conf_change_that_has_just_arrived() {
         run(&mut sim);
         let before = sim.node(2).core.vitals();
         assert!(before.applied < before.commit, "{before:?}");
+
         sim.cut = vec![2];
         if with_change {
             sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
@@ -44,6 +46,7 @@ fn nobody_campaigns_over_a_conf_change_that_has_just_arrived() {
         sim.cut.clear();
         let vitals = sim.node(1).core.vitals();
         assert!(vitals.commit > before.commit, "{vitals:?}");
+
         // Member 2 gets its missing entries, and the order to campaign before it can write them.
         let mut ticks = 0;
         while sim.node(2).core.vitals().commit < vitals.commit {
@@ -65,6 +68,7 @@ fn nobody_campaigns_over_a_conf_change_that_has_just_arrived() {
                 }
             }
         }
+
         let mut message = Message { from: 1, to: 2, term: vitals.term, ..Message::default() };
         message.set_msg_type(MessageType::MsgTimeoutNow);
         let _ = sim.core(2).handle_message(1, message);

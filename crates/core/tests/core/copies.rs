@@ -112,6 +112,7 @@ fn only_the_minority_ends_wherever_the_logs_have_parted() {
                 [1, 2, 4, 8].map(|bit| variant & bit != 0);
             let (mut sim, copies) = copied(count);
             let majority = &copies[..=copies.len() / 2];
+
             for (disks, letters, elects) in
                 [(&copies[..], old, old_elects), (majority, "123", new_elects)]
             {
@@ -124,6 +125,7 @@ fn only_the_minority_ends_wherever_the_logs_have_parted() {
                     sim.snapshot(id);
                 }
             }
+
             let minority: Vec<_> = (count / 2 + 2..=count).collect();
             for id in (1..=count).rev().filter(|id| all_restart || minority.contains(id)) {
                 restart(&mut sim, id);
@@ -131,6 +133,7 @@ fn only_the_minority_ends_wherever_the_logs_have_parted() {
             sim.core(count).handle_campaign();
             sim.core(count).handle_read(1);
             run(&mut sim);
+
             let case = format!("M20: {count} members, {old}, variant {variant}");
             assert_eq!(diverged(&mut sim), minority, "{case}");
             assert_eq!(sim.reports(count).reads, [], "{case}");
@@ -212,6 +215,7 @@ fn a_copy_of_a_sole_voter_gives_way_to_the_cluster_that_it_has_grown_into() {
         let (mut sim, mut old) = (elected(1), None);
         assert!(sim.core(1).handle_rise(Levels::new(5, 0)));
         write(&mut sim, 1, "a");
+
         for id in [2, 3] {
             sim.change(1, ChangeEntry::new(Change::AddLearner(member(id))));
             sim.settle();
@@ -225,13 +229,16 @@ fn a_copy_of_a_sole_voter_gives_way_to_the_cluster_that_it_has_grown_into() {
             sim.change(1, ChangeEntry::new(Change::Promote(id)));
             run(&mut sim);
         }
+
         sim.elect(2);
         write(&mut sim, 2, "123456");
         let acknowledged = sim.core(2).vitals().commit;
+
         let real = [2, 3].map(|id| (id, sim.cluster.members.remove(&id).expect("a member")));
         start(&mut sim, 1, old.expect("a copy"));
         run(&mut sim);
         write(&mut sim, 1, "x");
+
         sim.cluster.members.extend(real);
         if is_remembered {
             greet(&mut sim, 2, 1, acknowledged);
@@ -243,6 +250,7 @@ fn a_copy_of_a_sole_voter_gives_way_to_the_cluster_that_it_has_grown_into() {
             assert_eq!(diverged(&mut sim), [1], "M20: one later member is enough");
             restart(&mut sim, 3);
         }
+
         run(&mut sim);
         assert_eq!(diverged(&mut sim), [1], "M20: remembered: {is_remembered}");
     }

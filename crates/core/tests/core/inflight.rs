@@ -76,6 +76,7 @@ impl SlowFollower {
             assert!(round < 10_000, "seed {}: it never settles", self.seed);
             let mut busy = false;
             self.collect_and_check();
+
             for id in 1..=3 {
                 self.sim.poll(id);
                 while self.sim.write(id) {
@@ -85,6 +86,7 @@ impl SlowFollower {
                 busy |= self.sim.apply(id);
                 self.collect_and_check();
             }
+
             for (from, to, packet) in std::mem::take(&mut self.sim.net) {
                 busy = true;
                 if self.cut && (from == 3 || to == 3) {
@@ -96,6 +98,7 @@ impl SlowFollower {
                 self.sim.deliver(from, to, packet);
                 self.collect_and_check();
             }
+
             if !busy {
                 return;
             }
@@ -361,6 +364,7 @@ fn a_snapshot_that_is_not_there_yet_is_asked_for_once_with_each_answer() {
     slow.cut = false;
     slow.tick();
     assert!(slow.arrive(), "it is asked what has become of what was sent, and then probed");
+
     let index = slow.sim.core(1).applied() - 1;
     let mark = SnapshotMark { index, ..SnapshotMark::default() }; // its configuration lacks node 3
     slow.sim.core(1).handle_snapshot_ready(mark, Default::default());
@@ -368,6 +372,7 @@ fn a_snapshot_that_is_not_there_yet_is_asked_for_once_with_each_answer() {
     slow.arrive_all();
     let peer = slow.peer().expect("a follower");
     assert!(peer.state == PeerState::Replicate && peer.next <= index, "{peer:?}");
+
     let mut wishes = 0;
     for round in 0..10 {
         for _ in 0..10 {
@@ -378,6 +383,7 @@ fn a_snapshot_that_is_not_there_yet_is_asked_for_once_with_each_answer() {
             }
         }
         assert!(wishes <= round, "{wishes} wishes after {round} answers");
+
         slow.sim.tick(1);
         slow.sim.poll(1);
         let lanes = std::mem::take(&mut slow.sim.net);
@@ -385,6 +391,7 @@ fn a_snapshot_that_is_not_there_yet_is_asked_for_once_with_each_answer() {
             slow.sim.deliver(from, to, packet);
         }
     }
+
     slow.sim.snapshot(1);
     slow.catches_up_within(2);
 }

@@ -90,6 +90,7 @@ fn the_target_of_a_transfer_is_asked_again_once_it_has_applied_a_change() {
 fn a_follower_that_takes_no_entries_is_reported_with_since_when() {
     let mut sim = elected(3);
     sim.propose(1, "a");
+
     let timeouts = |sim: &mut Sim, count: u32, black_hole: bool| {
         for _ in 0..count * 10 {
             for id in 1..=3 {
@@ -106,8 +107,10 @@ fn a_follower_that_takes_no_entries_is_reported_with_since_when() {
             }
         }
     };
+
     timeouts(&mut sim, 4, true);
     assert_eq!(sim.reports(1).stuck, [], "too early");
+
     timeouts(&mut sim, 2, true);
     let since = Duration::from_secs(5);
     assert_eq!(sim.reports(1).stuck, [(3, Some(since))], "nobody is told");
@@ -115,6 +118,7 @@ fn a_follower_that_takes_no_entries_is_reported_with_since_when() {
         sim.node(1).core.status().peers.iter().map(|peer| peer.stuck_ms >= 5000).collect()
     };
     assert_eq!(stuck(&sim), [false, false, true]);
+
     timeouts(&mut sim, 2, false);
     assert_eq!(sim.reports(1).stuck, [(3, Some(since)), (3, None)]);
     assert_eq!(stuck(&sim), [false; 3]);

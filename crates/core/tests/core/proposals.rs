@@ -152,6 +152,7 @@ fn entries_behind_a_snapshot_do_not_judge_what_is_in_it() {
     }
     let unanswered = sim.propose(3, "unanswered");
     sim.deliver_all();
+
     sim.cut = vec![3];
     sim.elect(2);
     for n in 0..4 {
@@ -159,6 +160,7 @@ fn entries_behind_a_snapshot_do_not_judge_what_is_in_it() {
         sim.settle();
     }
     sim.snapshot(2);
+
     sim.cut.clear();
     sim.core(2).handle_unreachable(3);
     for n in 0..20 {
@@ -168,6 +170,7 @@ fn entries_behind_a_snapshot_do_not_judge_what_is_in_it() {
     }
     let (third, snapshot) = (sim.node(3).core.status(), sim.node(2).core.status().snapshot_index);
     assert!(third.commit > snapshot && third.applied < snapshot, "{third:?}");
+
     sim.run_heartbeats();
     let unknown = ProposeError::OutcomeUnknown(Unknown::Snapshot);
     let expected = [(accepted, unknown.clone()), (unanswered, unknown)];

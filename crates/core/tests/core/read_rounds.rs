@@ -43,12 +43,14 @@ impl Links {
             for id in sim.cluster.running() {
                 sim.core(id).set_time(Duration::from_millis(now));
             }
+
             for id in readers {
                 sim.core(*id).handle_read(now);
             }
             if self.has_ticks && now.is_multiple_of(100) {
                 sim.tick(1);
             }
+
             for (from, to, packet) in self.in_flight.remove(&now).unwrap_or_default() {
                 sim.deliver(from, to, packet);
             }
@@ -57,6 +59,7 @@ impl Links {
                 let confirmed = sim.node_mut(id).process.reads.drain(..);
                 self.latencies.extend(confirmed.map(|(arrival, _)| now - arrival));
             }
+
             for (from, to, packet) in sim.net.drain(..) {
                 let Packet::Raft(message) = &packet else { continue };
                 self.sent.push((to, message.get_msg_type()));

@@ -51,6 +51,7 @@ fn a_read_does_not_join_a_round_that_has_begun() {
     let mut sim = elected(3);
     sim.core(2).handle_read(1);
     sim.poll(2);
+
     // Holds back the leader's answer.
     let is_answer = |packet: &Packet| match packet {
         Packet::Raft(message) => message.get_msg_type() == MessageType::MsgReadIndexResp,
@@ -65,11 +66,13 @@ fn a_read_does_not_join_a_round_that_has_begun() {
     }
     let at = sim.net.iter().position(|(_, _, packet)| is_answer(packet)).expect("just seen");
     let (from, to, answer) = sim.net.remove(at).expect("within");
+
     sim.propose(1, "acknowledged meanwhile");
     sim.settle();
     let written = sim.node(1).core.applied();
     sim.core(2).handle_read(2);
     sim.poll(2);
+
     sim.deliver(from, to, answer);
     sim.settle();
     let index_of =

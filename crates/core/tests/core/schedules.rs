@@ -152,6 +152,7 @@ impl Schedule {
             }
         }
         self.check_results();
+
         let mut applied = BTreeSet::new();
         for entry in self.sim.history() {
             let (term, payload) = (&entry.term, Payload::of(entry));
@@ -160,6 +161,7 @@ impl Schedule {
             assert!(bound.is_none_or(|bound| bound == term), "{id:?} counts in {term}: {bound:?}");
             applied.insert(id);
         }
+
         self.open.retain(|proposal, _| !applied.contains(proposal));
         assert_eq!(self.open, BTreeMap::new(), "these never resolve");
         assert_eq!(self.reads, BTreeMap::new(), "these are never answered");
@@ -168,6 +170,7 @@ impl Schedule {
             wrongly_refused.is_empty(),
             "refused for certain, and applied: {wrongly_refused:?}"
         );
+
         let lines = self.sim.lines(1);
         assert_eq!(
             lines.iter().collect::<BTreeSet<_>>().len(),

@@ -144,6 +144,7 @@ fn a_log_that_gives_way_to_a_snapshot_is_no_older_copy() {
 fn no_second_snapshot_is_taken_while_one_is_installed() {
     let mut sim = installing();
     sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
+
     let mut offered = false;
     for _ in 0..20 {
         for (from, to, packet) in std::mem::take(&mut sim.net) {
@@ -163,8 +164,10 @@ fn no_second_snapshot_is_taken_while_one_is_installed() {
                 packet => sim.deliver(from, to, packet),
             }
         }
+
         others_work(&mut sim);
         sim.snapshot(1);
+
         // The first snapshot is reported as lost, and then an old answer to a heartbeat arrives.
         sim.core(1).handle_snapshot_sent(3, false);
         let term = sim.node(1).core.vitals().term;
@@ -174,6 +177,7 @@ fn no_second_snapshot_is_taken_while_one_is_installed() {
         sim.poll(1);
     }
     assert!(offered, "a newer snapshot");
+
     sim.core(1).handle_snapshot_sent(3, false);
     for _ in 0..4 {
         sim.settle();

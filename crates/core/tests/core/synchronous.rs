@@ -15,11 +15,13 @@ fn a_lone_member_is_never_given_as_committed_what_it_has_yet_to_write() {
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let mut raw = RawNode::new(&Config::new(1), store.clone(), &logger).expect("it starts");
     raw.campaign().expect("nobody else votes");
+
     let (mut applied, mut together) = (0, 0);
     for round in 0..200_u32 {
         for n in 0..round % 4 {
             raw.propose(vec![], format!("{round}.{n}").into()).expect("it leads");
         }
+
         while raw.has_ready() {
             let mut ready = raw.ready();
             let (unstable, committed) = (ready.entries().clone(), ready.take_committed_entries());
@@ -29,6 +31,7 @@ fn a_lone_member_is_never_given_as_committed_what_it_has_yet_to_write() {
             if let Some(hard_state) = ready.hs() {
                 store.wl().set_hardstate(hard_state.clone());
             }
+
             // raft-rs returns the entries as committed only now, when `advance` reports them as written.
             let mut light = raw.advance(ready);
             let committed = light.take_committed_entries();
@@ -38,6 +41,7 @@ fn a_lone_member_is_never_given_as_committed_what_it_has_yet_to_write() {
             raw.advance_apply();
         }
     }
+
     assert_eq!(applied, 1 + 300, "all of it, and the first of the term");
     assert!(together >= 150, "entries were committed by the very sync that wrote them: {together}");
 }

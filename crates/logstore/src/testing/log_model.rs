@@ -35,6 +35,7 @@ pub(super) fn run<F: LogFixture>(fixture: &mut F, seed: u64) {
     let mut log = fixture.create();
     // What a crash may leave: the state at the last sync, and after each batch since.
     let mut candidates = vec![Model::default()];
+
     for step in 0..60 {
         let context = format!("seed {seed}, step {step}");
         let mut model = candidates.last().cloned().unwrap_or_default();
@@ -62,6 +63,7 @@ pub(super) fn run<F: LogFixture>(fixture: &mut F, seed: u64) {
                 candidates = vec![candidates[kept].clone()];
             }
         }
+
         let expected = candidates.last().cloned().unwrap_or_default();
         check(&log, &expected, &context);
     }
@@ -78,6 +80,7 @@ fn write<S: LogStore>(log: &mut S, model: &mut Model, random: &mut fastrand::Rng
         model.commit = at;
         model.entries.clear();
     }
+
     // Entries continue the log or overwrite what is not committed.
     let first = random.u64(model.commit.max(model.before) + 1..=model.last() + 1);
     if first <= model.last() {
@@ -87,12 +90,14 @@ fn write<S: LogStore>(log: &mut S, model: &mut Model, random: &mut fastrand::Rng
     let new = entries(first, first + random.u64(0..6), model.term);
     model.entries.truncate((first - model.before - 1) as usize);
     model.entries.extend(new.iter().cloned());
+
     model.commit = random.u64(model.commit.max(model.before)..=model.last());
     let compact = (random.u8(0..6) == 0 && model.commit > model.before)
         .then(|| mark(model.commit, model.term_at(model.commit)));
     if compact.is_some() {
         model.snapshot.clone_from(&compact);
     }
+
     model.metadata += 1;
     let batch = LogBatch {
         metadata: Some(model.metadata.to_string().into()),

@@ -61,9 +61,11 @@ fn an_intact_record_that_cannot_be_used_says_why() {
     let state = |content: &[u8]| decode_state(&with_checksum(content)).expect_err("refused");
     assert_eq!(state(b"E\x01"), DecodeError::Tag { found: b'E', expected: b'S' });
     assert_eq!(state(b"S\x02"), DecodeError::Version(2));
-    assert_eq!(state(b"S\x01\x30\x05\x38\x03"), DecodeError::Bounds { first: 5, last: 3 });
+    let ends_before_it_begins = b"S\x01\x30\x05\x38\x03";
+    assert_eq!(state(ends_before_it_begins), DecodeError::Bounds { first: 5, last: 3 });
     assert!(matches!(state(b"S\x01\xff"), DecodeError::Malformed(_)));
-    let entry = decode_entry(&with_checksum(b"E\x01\x08\x01\x18\x80\x02"));
+    let unknown_kind = b"E\x01\x08\x01\x18\x80\x02";
+    let entry = decode_entry(&with_checksum(unknown_kind));
     assert_eq!(entry, Err(DecodeError::EntryKind { index: 1, kind: 256 }));
 
     assert!(matches!(state(b"S\x02").into(), LogError::Other(_)), "a newer version is no damage");

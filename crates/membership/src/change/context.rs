@@ -219,6 +219,7 @@ mod tests {
             rescue: Some(1),
             proposal: Some(ProposalId { origin: u64::MAX, incarnation: 2, sequence: 3 }),
         };
+
         for (context, json) in [
             (
                 ChangeContext { first: StepContext::promotion(7), ..ChangeContext::default() },

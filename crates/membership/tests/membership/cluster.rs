@@ -48,6 +48,7 @@ fn configuration(voters: &[u64], learners: &[u64]) -> Configuration {
 fn objections_are_etcds_in_etcds_order() {
     use ChangeError as E;
     let in_use = |port, owner| E::UrlInUse { url: format!("http://127.0.0.1:{port}"), owner };
+
     for (change, expected) in [
         (Change::Remove(3), Ok(())),
         (voter(4), Err(E::Removed { id: 4 })),
@@ -71,6 +72,7 @@ fn objections_are_etcds_in_etcds_order() {
     ] {
         let mut cluster = example();
         assert_eq!(cluster.validate(&change), expected, "{change}");
+
         let applied = cluster.apply(&change);
         assert_eq!(applied.as_ref().err(), expected.as_ref().err(), "{change}");
         assert_eq!(cluster == example(), applied.is_err(), "{change}: a refusal changes nothing");

@@ -84,6 +84,7 @@ fn legal_changes_lead_where_raft_goes() {
         let next = start
             .changed(&change(step))
             .unwrap_or_else(|error| panic!("{before:?} {step:?}: {error}"));
+
         assert_eq!(next.to_conf_state(), state(after), "{before:?} {step:?}");
     }
 }
@@ -209,11 +210,13 @@ fn unknown_changes_stop_the_fold() {
         ids_from(&state("v1"), [EntryView { index: 6, term: 1, kind, data }])
             .expect_err("unreadable")
     };
+    let unknown_transition = &[0x08, 7];
+    let step_of_unknown_type = &[0x12, 2, 0x08, 3];
     for (kind, data) in [
         (EntryKind::ConfChange, &[0x10, 3, 0x18, 1][..]), // etcd's number for adding a learner
         (EntryKind::ConfChange, &[0xff]),
-        (EntryKind::ConfChangeV2, &[0x08, 7]),
-        (EntryKind::ConfChangeV2, &[0x12, 2, 0x08, 3]),
+        (EntryKind::ConfChangeV2, unknown_transition),
+        (EntryKind::ConfChangeV2, step_of_unknown_type),
     ] {
         let error = read(kind, data);
         assert_eq!(error.index, 6);

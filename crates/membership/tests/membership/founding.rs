@@ -123,6 +123,7 @@ fn peer_urls_are_scheme_host_and_port() {
     {
         assert_eq!(check_peer_url(good), Ok(()), "{good}");
     }
+
     for (bad, fault) in [
         ("", UrlFault::Scheme),
         ("localhost:2380", UrlFault::Scheme),

@@ -180,6 +180,7 @@ fn any_survivor_can_be_rescued() {
         vec![add(4).changes.remove(0), Change::Remove(1)],
         ConfChangeTransition::Implicit,
     );
+
     let check = |name: &str, own, entries: &[&ChangeEntry], expected: &[&str]| {
         let entries: Vec<_> = entries.iter().map(|&entry| Some(entry.clone())).collect();
         let plan = Case::new(own, log(1, 1, &entries))
@@ -187,6 +188,7 @@ fn any_survivor_can_be_rescued() {
             .unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(appended(&plan), expected, "{name}");
     };
+
     let (one, two) = (&add(1), &add(2));
     check("a learner", 2, &[one, &learner], &["3/2 promote 2", "4/2 remove 1"]);
     check("a removed member", 2, &[one, two, &remove(2)], &["4/2 add voter 2", "5/2 remove 1"]);
@@ -322,9 +324,10 @@ fn impossible_logs_are_refused() {
     assert_eq!(refused(falling), "entry 3 has term 1, after term 2");
     assert_eq!(refused(Case { snapshot: (0, 3), ..base() }), "entry 1 has term 2, after term 3");
     let mut unknown = base();
+    let unknown_type = vec![0x10, 3, 0x18, 1];
     unknown.entries[1] = PlannedEntry {
         kind: EntryKind::ConfChange,
-        data: vec![0x10, 3, 0x18, 1].into(),
+        data: unknown_type.into(),
         ..unknown.entries[1].clone()
     };
     assert_eq!(

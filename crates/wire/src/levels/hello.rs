@@ -77,7 +77,8 @@ mod tests {
         assert_eq!(Readable::add_to(&hello, Levels::ZERO), first[..]);
         assert_eq!(Readable::of(first[..].into()).expect("a hello"), Levels::ZERO);
         let levels = Levels { library: 1, machine: 300 };
-        let now = [&first[..], b"\x28\x01\x30\xac\x02"].concat();
+        let level_fields = b"\x28\x01\x30\xac\x02";
+        let now = [&first[..], level_fields].concat();
         assert_eq!(Readable::add_to(&hello, levels), now);
         assert_eq!(Readable::of(now.clone().into()).expect("a hello"), levels);
         assert_eq!(Hello::decode(now.into()).expect("unknown fields are skipped"), hello);

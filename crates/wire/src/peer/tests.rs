@@ -209,9 +209,11 @@ fn the_bytes_of_an_append_are_fixed() {
     (message.log_term, message.index, message.commit) = (4, 300, 299);
     let change = convert::entry(302, 5, EntryType::EntryConfChange, "");
     message.set_entries(convert::list_to_raft(vec![testing::entry(301, 4), change]));
+
     let Envelope { lane, label, head, payloads, .. } = encode(&message).expect("small");
     assert_eq!((lane, label), (Lane::Append, "append"));
     assert_eq!(payloads, ["301@4"]);
+
     #[rustfmt::skip]
     let expected: &[u8] = &[
         0x0a, 35,                          // a Raft message of 35 bytes
@@ -228,6 +230,7 @@ fn the_bytes_of_an_append_are_fixed() {
     ];
     let without_context = [&[0x0a, 33], &expected[2..35]].concat();
     assert_eq!(head, without_context, "{head:02x?}");
+
     assert_eq!(decode(head, payloads), Ok(Inbound::Raft(message.clone().into())));
     assert_eq!(
         decode(Bytes::copy_from_slice(expected), vec!["301@4".into()]),
@@ -278,12 +281,15 @@ fn unknown_numbers_are_errors() {
         let mut bytes = kind_of_entry.to_vec();
         bytes.truncate(14);
         bytes.extend([0x22, 1, 0]);
-        (bytes[1], bytes[5]) = (15, 11);
+        const MESSAGE_LEN_AT: usize = 1;
+        const ENTRIES_LEN_AT: usize = 5;
+        (bytes[MESSAGE_LEN_AT], bytes[ENTRIES_LEN_AT]) = (15, 11);
         Bytes::from(bytes)
     };
     assert_eq!(decode(kind_of_entry, vec![]), unknown("kind of entry", 3));
     assert_eq!(decode(Bytes::new(), vec![]), unknown("kind of frame", 0));
-    assert_eq!(decode(Bytes::from_static(&[0x32, 0]), vec![]), unknown("kind of frame", 0));
+    let unknown_field = Bytes::from_static(&[0x32, 0]);
+    assert_eq!(decode(unknown_field, vec![]), unknown("kind of frame", 0));
     let columns = frame(&[8, 3, 0x3a, 6, 8, 1, 0x12, 2, 0, 0]);
     assert!(matches!(decode(columns, vec![]), Err(WireError::Unknown { .. })), "short columns");
 }

@@ -106,6 +106,7 @@ fn run(seed: u64, moved: &mut Moved) {
     let mut random = fastrand::Rng::with_seed(seed);
     let mut twins: Vec<_> = (1..=MEMBERS).map(|id| [member(id), member(id)]).collect();
     let mut network: Vec<Message> = Vec::new();
+
     for _ in 0..3000 {
         let pair = &mut twins[random.usize(..MEMBERS as usize)];
         let [plain, ours] = &mut *pair;
@@ -135,6 +136,7 @@ fn run(seed: u64, moved: &mut Moved) {
             }
         }
     }
+
     for pair in &mut twins {
         for message in snapshot_and_entries(&pair[0]) {
             assert_eq!(pair[0].step(message.clone()), pair[1].step(message));

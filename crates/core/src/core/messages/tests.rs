@@ -99,10 +99,12 @@ impl Node {
         if !self.raw.has_ready() {
             return;
         }
+
         let mut ready = self.raw.ready();
         let committed = ready.take_committed_entries();
         let view = self.raw.mut_store();
         let mut installed = None;
+
         if !ready.snapshot().is_empty() {
             let metadata = ready.snapshot().get_metadata();
             let (index, term) = (metadata.index, metadata.term);
@@ -110,13 +112,16 @@ impl Node {
             view.install(SnapshotMark { index, term, conf_state });
             installed = Some(index);
         }
+
         view.append(ready.entries()).expect("raft-rs appends what fits");
         if let Some(state) = ready.hs() {
             view.set_hard_state(state.clone());
         }
+
         let last = ready.entries().last().map(|entry| (entry.index, entry.term));
         self.unpersisted.push((ready.number(), last));
         self.raw.advance_append_async(ready);
+
         if let Some(index) = installed {
             self.persist();
             self.raw.advance_apply_to(index);
@@ -184,6 +189,7 @@ fn read(kind: MessageType, term: u64, contexts: &[&'static str]) -> Message {
 fn honest_messages_pass() {
     let (follower, candidate, leader) = (Node::follower(), Node::candidate(), Node::leader());
     let at = |node: &Node, message: Message| node.validate(message.from, &message);
+
     let in_order = [entries(11, 12, 1), entries(13, 13, 2)].concat();
     for message in [
         append(2, 10, 1, in_order),
@@ -203,8 +209,10 @@ fn honest_messages_pass() {
     ] {
         assert_eq!(at(&follower, message.clone()), Ok(()), "{message:?}");
     }
+
     let vote = message(MessageType::MsgRequestVoteResponse, 3);
     assert_eq!(at(&candidate, vote), Ok(()));
+
     for message in [
         with(MessageType::MsgAppendResponse, 3, |m| (m.index, m.commit) = (11, 11)),
         with(MessageType::MsgAppendResponse, 3, |m| {
@@ -253,11 +261,14 @@ fn hostile() -> Vec<(&'static str, To, Message, bool)> {
         change(&mut mark.conf_state);
         snapshot(2, &mark)
     };
+
     let mut gap = entries(11, 13, 2);
     gap.remove(1);
     let mut with_context = entry(11, 2);
     with_context.set_context(convert::to_raft("ctx".into()));
-    let bad_change = convert::entry(11, 2, EntryType::EntryConfChange, &b"\x10\x09\x18\x01"[..]);
+    let unknown_type = &b"\x10\x09\x18\x01"[..];
+    let bad_change = convert::entry(11, 2, EntryType::EntryConfChange, unknown_type);
+
     vec![
         // Receiver and sender.
         ("for somebody else", Follower, with(MsgHeartbeat, 2, |m| m.to = 3), false),

@@ -126,22 +126,26 @@ fn what_has_changed_meanwhile_is_void_be_it_entries_or_an_error() {
         |view| view.install(mark(90, 2)),
         |view| view.compact_to(5).expect("durable"),
     ];
+
     for change in changes {
         for fails in [false, true] {
             let (_, mut view, _) = mostly_on_disk();
             assert!(unavailable(send(&view, 2, u64::MAX)));
             let fetch = view.take_fetch().expect("noted");
             let read = fetch.read(&*view.reader());
+
             change(&mut view);
             let read = if fails { Err(LogError::Poisoned { cause: None }) } else { read };
             view.put_fetched(&fetch, read).expect("of no interest");
             assert!(view.fetches.as_ref().is_some_and(|fetches| fetches.fetched(2).is_empty()));
         }
     }
+
     // Changes outside of the range do not void a read.
     let (_, mut view, first) = mostly_on_disk();
     assert!(unavailable(send(&view, 2, u64::MAX)));
     let fetch = view.take_fetch().expect("noted");
+
     view.append(&entries(first, 50, 2)).expect("fits");
     view.compact_to(1).expect("durable");
     put(&mut view, &fetch).expect("it reads");

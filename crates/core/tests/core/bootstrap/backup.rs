@@ -98,6 +98,7 @@ fn the_clusters_id_covers_the_backup() {
 fn a_crash_while_founding_from_a_backup_leaves_nothing_or_all_of_it() {
     let (founders, mut cuts, mut unfinished) = (founders(3), 0, 0);
     let id = founders.members().next().expect("three").id;
+
     for loss in 0..LOSS_PATTERNS {
         for cut in 0.. {
             let at = format!("cut {cut}, loss {loss}");
@@ -106,6 +107,7 @@ fn a_crash_while_founding_from_a_backup_leaves_nothing_or_all_of_it() {
             let first = place.try_found_from(&founders, &mut backup()).is_ok();
             let spared = place.untouched_by_the_cut();
             place.reboot(loss);
+
             let whole = place.log_is_initialised();
             assert!(whole || !first, "{at}: a founding that returned is durable");
             if !whole {
@@ -119,16 +121,19 @@ fn a_crash_while_founding_from_a_backup_leaves_nothing_or_all_of_it() {
                 let again = place.try_found_from(&founders, &mut backup());
                 again.unwrap_or_else(|error| panic!("{at}: the same call again: {error}"));
             }
+
             let recovered = place.boot(&Boot::Restart);
             let recovered = recovered.unwrap_or_else(|error| panic!("{at}: {error}"));
             assert!(content(&mut place, &recovered).1 == backup().0, "{at}: not the backup");
             assert_eq!((recovered.applied(), recovered.last_index), (1, 1), "{at}");
+
             if spared {
                 break;
             }
             cuts += 1;
         }
     }
+
     assert!(
         cuts > 60 && unfinished > 6,
         "{cuts} cuts, {unfinished} with a snapshot alone: too few"

@@ -306,7 +306,8 @@ fn entries_that_nobody_here_writes_are_refused() {
     context.set_context(convert::to_raft("ctx".into()));
     let error = with(context);
     assert!(matches!(error, BootError::Entry { source: HeaderError::Context, .. }), "{error}");
-    let unknown = convert::entry(10, 1, EntryType::EntryConfChange, &b"\x10\x07\x18\x01"[..]);
+    let unknown_type = &b"\x10\x07\x18\x01"[..];
+    let unknown = convert::entry(10, 1, EntryType::EntryConfChange, unknown_type);
     assert!(matches!(with(unknown), BootError::Change { index: 10, .. }), "of unknown type");
     let garbage = convert::entry(10, 1, EntryType::EntryConfChangeV2, &b"\xff"[..]);
     assert!(matches!(with(garbage), BootError::Change { index: 10, .. }));
@@ -316,8 +317,8 @@ fn entries_that_nobody_here_writes_are_refused() {
 #[test]
 fn a_conf_change_with_a_foreign_context_does_not_keep_a_member_from_starting() {
     let (_, mut place) = healthy();
-    let foreign =
-        convert::entry(10, 1, EntryType::EntryConfChange, &b"\x10\x01\x18\x07\x22\x03abc"[..]);
+    let removal_with_context = &b"\x10\x01\x18\x07\x22\x03abc"[..];
+    let foreign = convert::entry(10, 1, EntryType::EntryConfChange, removal_with_context);
     place.write(&LogBatch { entries: &[foreign], ..LogBatch::default() });
     restart(&mut place).expect("it was refused, or will be");
 }

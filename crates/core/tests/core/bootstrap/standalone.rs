@@ -198,6 +198,7 @@ fn a_learner_or_a_removed_member_can_be_the_survivor() {
                 let metadata = Some(metadata.encode());
                 place.write(&LogBatch { metadata, ..LogBatch::default() });
             }
+
             place.write(&LogBatch {
                 entries: &[data(4, 1)],
                 hard_state: Some(hard_state(1, 0, 4)),
@@ -207,11 +208,13 @@ fn a_learner_or_a_removed_member_can_be_the_survivor() {
             if removed {
                 assert!(matches!(place.boot(&Boot::Restart), Err(BootError::Removed { .. })));
             }
+
             let recovered = place.boot(&Boot::Standalone(KEEP)).expect("it can be rescued");
             let mut node = PlainNode::begin(&recovered, place.open().0.reader());
             assert!(node.run(place, MAX_TICKS), "removed: {removed}");
             let voters: Vec<_> = node.cluster.voters().map(|member| member.id).collect();
             assert_eq!(voters, [myself.id]);
+
             drop(node);
             place.crash();
             let again =
@@ -293,10 +296,12 @@ fn a_crash_during_a_rescue_leaves_the_old_member_or_the_rescued_one() {
             survivor(&mut place);
             place.crash();
             place.open();
+
             place.cut_power_after(cut);
             let done = place.try_boot(&Boot::Standalone(DISCARD)).is_ok();
             let spared = place.untouched_by_the_cut();
             place.reboot(loss);
+
             let metadata = place.metadata();
             let last = place.entries().last().map(|entry| entry.index);
             match metadata.rescue_epoch {
@@ -320,6 +325,7 @@ fn a_crash_during_a_rescue_leaves_the_old_member_or_the_rescued_one() {
                     after += 1;
                 }
             }
+
             let recovered = place.boot(&Boot::Standalone(DISCARD));
             let recovered = recovered.unwrap_or_else(|e| panic!("cut {cut}, loss {loss}: {e}"));
             assert_eq!(recovered.rescue_epoch, 1, "cut {cut}, loss {loss}: once");
@@ -328,5 +334,6 @@ fn a_crash_during_a_rescue_leaves_the_old_member_or_the_rescued_one() {
             }
         }
     }
+
     assert!(before > 0 && after > 0, "{before} before and {after} after");
 }

@@ -89,6 +89,7 @@ fn nobody_serves_from_the_place_of_another() {
     for (id, url) in [(a, "http://h4:1"), (b, "http://h1:1")] {
         moved.update_peer_urls(id, &[url.to_owned()]).expect("nobody else is there");
     }
+
     let (all, moved, empty) = (Some(all), Some(moved), Some(Cluster::new(cluster_id)));
     let (h1, h2, h9) = ("http://h1:1", "http://h2:1", "http://h9:1");
     type Case<'a> = (&'a [&'a str], &'a [Option<Cluster>], bool);
@@ -103,6 +104,7 @@ fn nobody_serves_from_the_place_of_another() {
         (&[h2], &[None, empty], true),
         (&[h1], &[moved.clone(), moved.clone()], false),
     ];
+
     for (claimed, answers, good) in cases {
         let claimed: Vec<String> = claimed.iter().map(ToString::to_string).collect();
         let own = Place { cluster_id, id: a, claimed: &claimed };
@@ -110,6 +112,7 @@ fn nobody_serves_from_the_place_of_another() {
         assert_eq!(judged.is_ok(), good, "{claimed:?} {answers:?}");
         assert!(matches!(judged, Ok(()) | Err(Unwelcome::NotItsPlace { .. })), "{judged:?}");
     }
+
     // One of the peers may not have applied the updates yet.
     let claimed = [h1.to_owned()];
     let own = Place { cluster_id, id: b, claimed: &claimed };

@@ -22,9 +22,11 @@ fn leases_off() -> Config {
 fn nobody_campaigns_or_votes_while_a_lease_may_be_in_force() {
     let mut sim = with_lease();
     sim.cut.push(1);
+
     sim.core(2).handle_campaign();
     sim.settle();
     assert_eq!(sim.node(2).core.vitals().role, Role::Follower, "it campaigns despite its promise");
+
     // Member 3 forgets the leader in a restart, and asks for votes. Both other members are bound by promises.
     sim.crash(3, 0);
     for _ in 0..25 {
@@ -32,6 +34,7 @@ fn nobody_campaigns_or_votes_while_a_lease_may_be_in_force() {
         sim.settle();
     }
     assert_eq!(sim.node(3).core.vitals().role, Role::PreCandidate, "nobody answers it");
+
     // Member 2 forgets the leader too. It still does not vote, although member 3 may campaign by now.
     sim.crash(2, 0);
     for _ in 0..9 {
@@ -44,6 +47,7 @@ fn nobody_campaigns_or_votes_while_a_lease_may_be_in_force() {
             "elected while a lease is in force"
         );
     }
+
     sim.tick(2);
     sim.core(3).handle_campaign();
     sim.settle();
@@ -238,6 +242,7 @@ fn a_promise_that_is_over_is_forgotten() {
         Metadata::decode(metadata).expect("ours").promised
     };
     let (long, short) = (sim.config.promise(), leases_on().election_ticks(6));
+
     restart(&mut sim, 2, short.clone());
     for _ in 0..9 {
         sim.tick(2);
@@ -246,6 +251,7 @@ fn a_promise_that_is_over_is_forgotten() {
     }
     sim.tick(2);
     assert_eq!(promised(&sim), short.promise(), "it promises that itself");
+
     sim.crash(2, 0);
     assert_eq!(promised(&sim), long, "a crash before the next sync");
     for _ in 0..10 {
@@ -254,6 +260,7 @@ fn a_promise_that_is_over_is_forgotten() {
     }
     sync(&mut sim, 2);
     assert_eq!(promised(&sim), short.promise());
+
     sim.cut.push(2);
     restart(&mut sim, 2, leases_off());
     let bound = |sim: &mut Sim| {
@@ -265,6 +272,7 @@ fn a_promise_that_is_over_is_forgotten() {
         ticks.count()
     };
     assert_eq!(bound(&mut sim), 6, "100 ms and five ticks for those that were counted badly");
+
     sync(&mut sim, 2);
     restart(&mut sim, 2, leases_off());
     assert_eq!(bound(&mut sim), 0, "nothing was promised since");

@@ -56,6 +56,7 @@ impl Run {
         let (count, pre_vote, mixed) = (rng.u64(2..=5), rng.bool(), rng.bool());
         let sim = Sim::new_with(count, seed, |config| config.lease_reads(DRIFT).pre_vote(pre_vote));
         let clocks = sim.cluster.nodes().map(|node| (node.id, Clock::new(&mut rng, 0))).collect();
+
         let mut run = Self {
             seed,
             rng,
@@ -71,6 +72,7 @@ impl Run {
             terms: BTreeSet::new(),
             next_member: count,
         };
+
         if run.rng.u32(..6) == 0 {
             // The driver of these members does not record promises, so they must promise nothing.
             run.sim.writes_promises = false;
@@ -186,6 +188,7 @@ impl Run {
                     self.delayed.push((self.now + self.rng.u64(..most), sent));
                 }
             }
+
             let delayed = std::mem::take(&mut self.delayed);
             let (due, later): (Vec<_>, Vec<_>) =
                 delayed.into_iter().partition(|(at, _)| *at <= self.now);
@@ -197,6 +200,7 @@ impl Run {
             if arrives.is_empty() {
                 return;
             }
+
             for sent in arrives {
                 self.deliver(sent);
             }

@@ -23,6 +23,7 @@ impl Run {
             self.cut.clear();
             self.delay = if self.rng.u32(..4) == 0 { 450 } else { 30 };
         }
+
         let quiet = self.now >= self.storm.until + 300;
         let leased = self.leaders().into_iter().find(|id| self.sim.node(*id).core.status().leased);
         let Some(leader) = leased.filter(|_| quiet) else { return };
@@ -31,6 +32,7 @@ impl Run {
         if self.rng.u32(..64) > if others_tick_soon { 32 } else { 3 } {
             return;
         }
+
         self.storm = Storm {
             until: self.now + 10 * self.rng.u64(60..130),
             is_instant: self.rng.u32(..4) != 0,
@@ -44,6 +46,7 @@ impl Run {
                 clock.add_surplus_ticks();
             }
         }
+
         match self.rng.u32(..8) {
             0 | 1 => self.late_answers(leader),
             2 => self.begin_transfer(leader),
@@ -54,6 +57,7 @@ impl Run {
             }
             _ => {}
         }
+
         self.cut.push(leader);
         if self.rng.u32(..8) == 0 {
             let second = self.random_member();

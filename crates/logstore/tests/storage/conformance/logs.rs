@@ -96,6 +96,7 @@ impl LogStore for Buggy {
         let mut batch = batch.clone();
         let mut entries = batch.entries.to_vec();
         let old = self.all();
+
         match self.bug {
             Some(Bug::ShowsWhenSynced) => self.hidden.append(&mut entries),
             Some(Bug::TearsBatches) => {
@@ -132,11 +133,13 @@ impl LogStore for Buggy {
             }
             _ => {}
         }
+
         let appended = self.inner.append(&LogBatch { entries: &entries, ..batch.clone() });
         if self.has(Bug::BridgesGaps) && matches!(appended, Err(LogError::Gap { .. })) {
             return Ok(());
         }
         appended?;
+
         if let (true, Some(mark)) = (self.has(Bug::ReleasesAtOnce), &batch.compact) {
             self.inner.sync()?;
             self.inner.release(mark.index + 1)?;

@@ -84,6 +84,7 @@ impl Head {
             }
             column.into()
         };
+
         Self {
             kind: message.get_msg_type() as u32,
             to: message.to,

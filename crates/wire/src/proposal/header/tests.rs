@@ -79,9 +79,10 @@ fn the_bytes_are_as_documented() {
     assert_eq!(Payload::decode(&levels.encode()), Ok(levels));
     let answer = ComparisonStep::Answer { index: 300, fingerprint: 7 };
     let answer_bytes = &b"\x08\xac\x02\x11\x07\0\0\0\0\0\0\0"[..];
+    let comparison_header = &b"\x04\x01\0\0\0\0\0\0\0\x01\x01"[..];
     for (step, bytes) in [(ComparisonStep::Begin, &b""[..]), (answer, answer_bytes)] {
         let compared = Payload::Comparison { id, step };
-        let expected = [&b"\x04\x01\0\0\0\0\0\0\0\x01\x01"[..], bytes].concat();
+        let expected = [comparison_header, bytes].concat();
         assert_eq!(compared.encode(), expected);
         assert_eq!(Payload::decode(&compared.encode()), Ok(compared));
     }
@@ -96,16 +97,16 @@ fn faults_are_told_apart() {
     assert_eq!(decode(b"\x05abc"), Err(HeaderError::UnknownKind(5)));
     assert!(matches!(decode(b"\x03abc"), Err(HeaderError::Levels(_))));
     assert!(matches!(decode(b"\x03"), Err(HeaderError::Levels(_))), "level 0 has no such entry");
-    assert_eq!(decode(b"\x01\0\0\0\0\0\0\0\0\x01\x01"), Err(HeaderError::NoOrigin));
+    let from_member_zero = b"\x01\0\0\0\0\0\0\0\0\x01\x01";
+    assert_eq!(decode(from_member_zero), Err(HeaderError::NoOrigin));
     assert_eq!(decode(long), Err(HeaderError::Malformed), "a number of more than 64 bits");
     let padded = b"\x01\x01\0\0\0\0\0\0\0\x81\0\x01";
     assert_eq!(decode(padded), Err(HeaderError::Malformed), "one id has one spelling");
-    assert!(matches!(
-        decode(b"\x02\x01\0\0\0\0\0\0\0\x01\x01\xff"),
-        Err(HeaderError::Attributes(_))
-    ));
+    let malformed_update = b"\x02\x01\0\0\0\0\0\0\0\x01\x01\xff";
+    assert!(matches!(decode(malformed_update), Err(HeaderError::Attributes(_))));
+    let empty_update = b"\x02\x01\0\0\0\0\0\0\0\x01\x01";
     assert!(
-        matches!(decode(b"\x02\x01\0\0\0\0\0\0\0\x01\x01"), Err(HeaderError::Attributes(_))),
+        matches!(decode(empty_update), Err(HeaderError::Attributes(_))),
         "an update of a newer version must not be skipped"
     );
 }

@@ -38,11 +38,13 @@ fn any_message(random: &mut fastrand::Rng, node: &Node) -> Message {
         MsgRequestPreVote,
         MsgRequestPreVoteResponse,
     ];
+
     let any = |random: &mut fastrand::Rng| number(random, node);
     let mut message = Message::default();
     message.set_msg_type(KINDS[random.usize(0..KINDS.len())]);
     message.to = 1;
     message.from = random.u64(2..4);
+
     let term = node.raw.raft.term;
     message.term = if random.u8(0..3) == 0 { any(random) } else { term + random.u64(0..2) };
     message.log_term = any(random).min(message.term);
@@ -55,6 +57,7 @@ fn any_message(random: &mut fastrand::Rng, node: &Node) -> Message {
     if random.u8(0..4) == 0 {
         message.set_context(convert::to_raft("CampaignTransfer".into()));
     }
+
     match message.get_msg_type() {
         MsgAppend | MsgPropose => {
             let first =
@@ -101,9 +104,11 @@ fn any_message(random: &mut fastrand::Rng, node: &Node) -> Message {
 #[test]
 fn nothing_that_passes_makes_raft_panic() {
     let (mut passed, mut snapshots) = (0, 0);
+
     for seed in 0..2000 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut node = [To::Follower, To::Candidate, To::Leader][random.usize(0..3)].node();
+
         for step in 0..60 {
             let mut last_message = None;
             let result = catch_unwind(AssertUnwindSafe(|| match random.u8(0..12) {
@@ -134,6 +139,7 @@ fn nothing_that_passes_makes_raft_panic() {
             assert!(result.is_ok(), "seed {seed}, step {step}: {last_message:?}");
         }
     }
+
     assert!(passed > 2000, "only {passed} messages passed: the test speaks nonsense");
     assert!(snapshots > 100, "only {snapshots} snapshots passed");
 }
@@ -142,6 +148,7 @@ fn nothing_that_passes_makes_raft_panic() {
 #[test]
 fn raft_starts_from_every_configuration_that_passes() {
     let (mut good, mut bad) = (0, 0);
+
     for seed in 0..4000 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut ids =
@@ -150,6 +157,7 @@ fn raft_starts_from_every_configuration_that_passes() {
         conf_state.set_voters_outgoing(ids(2));
         conf_state.set_learners_next(ids(1));
         conf_state.auto_leave = random.bool();
+
         let passes = check_conf_state(&conf_state).is_ok();
         let start = SnapshotMark { index: 5, term: 1, conf_state: conf_state.clone() };
         let result = catch_unwind(|| {
@@ -162,6 +170,7 @@ fn raft_starts_from_every_configuration_that_passes() {
             let logger = slog::Logger::root(slog::Discard, slog::o!());
             RawNode::new(&config, view, &logger).is_ok()
         });
+
         if passes {
             good += 1;
             assert!(matches!(result, Ok(true)), "seed {seed}: {conf_state:?}");
@@ -169,5 +178,6 @@ fn raft_starts_from_every_configuration_that_passes() {
             bad += 1;
         }
     }
+
     assert!(good > 50 && bad > 50, "{good} good and {bad} bad ones");
 }
