@@ -290,6 +290,8 @@ pub enum ReadFault {
 
 #[cfg(test)]
 mod tests {
+    use assert_matches::assert_matches;
+
     use super::*;
 
     fn member(id: u64, is_learner: bool) -> Member {
@@ -388,15 +390,15 @@ mod tests {
         assert!(v1(add, 1, b"{").starts_with("conf change at index 5: context: EOF"));
 
         let fault = |kind, data: &[u8]| read(kind, data).expect_err("unreadable").fault;
-        assert!(matches!(fault(EntryKind::ConfChange, &[]), ReadFault::NoNode));
+        assert_matches!(fault(EntryKind::ConfChange, &[]), ReadFault::NoNode);
         let unknown_type = [0x10, 3, 0x18, 1];
-        assert!(matches!(
+        assert_matches!(
             fault(EntryKind::ConfChange, &unknown_type),
             ReadFault::Record(RecordError::UnknownNumber { number: 3, .. })
-        ));
-        assert!(matches!(
+        );
+        assert_matches!(
             fault(EntryKind::ConfChangeV2, &[0xff]),
             ReadFault::Record(RecordError::Malformed { .. })
-        ));
+        );
     }
 }

@@ -162,7 +162,8 @@ mod tests {
         let ids: std::collections::BTreeSet<u64> =
             (0..100).map(|epoch| rescued_cluster_id(5, epoch)).collect();
         assert_eq!(ids.len(), 100);
-        assert!(!ids.contains(&5) && !ids.contains(&0));
+        assert!(!ids.contains(&5), "{ids:?}");
+        assert!(!ids.contains(&0), "{ids:?}");
         assert_eq!(rescued_cluster_id(5, 1), rescued_cluster_id(5, 1));
         assert_ne!(rescued_cluster_id(5, 1), rescued_cluster_id(6, 1));
         // Released versions computed this id and stored it in logs, so it must never change.

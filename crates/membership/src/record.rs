@@ -311,6 +311,8 @@ impl ConfChangeV2 {
 
 #[cfg(test)]
 mod tests {
+    use assert_matches::assert_matches;
+
     use super::*;
 
     /// Field numbers are part of the format, and raft-rs reads the same bytes.
@@ -388,10 +390,10 @@ mod tests {
             );
         }
         let context_cut_off = [0x22, 9, 1];
-        assert!(matches!(
+        assert_matches!(
             ConfChange::decode_checked(&context_cut_off),
             Err(RecordError::Malformed { .. })
-        ));
+        );
     }
 
     #[test]

@@ -191,7 +191,8 @@ mod tests {
     #[test]
     fn a_later_term_goes_before_a_longer_log() {
         let end = |term, index| LogEnd { cluster: 1, member: 2, term, index, ..LogEnd::default() };
-        assert!(end(3, 5).goes_before(&end(2, 9)) && !end(2, 9).goes_before(&end(3, 5)));
+        assert!(end(3, 5).goes_before(&end(2, 9)));
+        assert!(!end(2, 9).goes_before(&end(3, 5)));
         assert!(!LogEnd { member: 1, ..end(3, 5) }.goes_before(&end(3, 5)), "it is not rescued");
     }
 }

@@ -212,6 +212,8 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
+    use assert_matches::assert_matches;
+
     use super::*;
 
     fn entries(range: Range<u64>) -> Vec<Entry> {
@@ -295,9 +297,9 @@ mod tests {
         let mut apply_cursor = ApplyCursor::new(0);
         apply_cursor.commit(Some(4));
         let fetch = ask(&mut apply_cursor);
-        assert!(matches!(
+        assert_matches!(
             apply_cursor.read(&fetch, Err(LogError::Poisoned { cause: None })),
             Err(LogError::Poisoned { .. })
-        ));
+        );
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of `LogView` as raft-rs uses it: bounds, memory, snapshots, and the search for conf changes.
 
+use assert_matches::assert_matches;
 use oarlock_logstore::testing::{entries, entry, hard_state, mark};
 use oarlock_logstore::{LogBatch, LogStore, MemStore};
 use raft::eraftpb::EntryType;
@@ -90,7 +91,7 @@ fn all_of_the_log_can_be_compacted() {
 fn what_is_not_durable_cannot_be_compacted() {
     let (_, mut view) = view(3);
     view.append(&entries(4, 5, 1)).expect("fits");
-    assert!(matches!(view.compact_to(4), Err(LogError::Unavailable { .. })));
+    assert_matches!(view.compact_to(4), Err(LogError::Unavailable { .. }));
     assert_eq!(view.first(), 1);
 }
 
@@ -157,10 +158,10 @@ fn overwriting_durable_entries_takes_durability_back() {
 fn entries_that_do_not_fit_change_nothing() {
     let (_, mut view) = view(5);
     view.compact_to(2).expect("durable");
-    assert!(matches!(view.append(&entries(7, 7, 1)), Err(LogError::Gap { found: 7, expected: 6 })));
-    assert!(matches!(view.append(&entries(2, 3, 1)), Err(LogError::Compacted { .. })));
+    assert_matches!(view.append(&entries(7, 7, 1)), Err(LogError::Gap { found: 7, expected: 6 }));
+    assert_matches!(view.append(&entries(2, 3, 1)), Err(LogError::Compacted { .. }));
     let hole = [entry(6, 1), entry(8, 1)];
-    assert!(matches!(view.append(&hole), Err(LogError::Gap { found: 8, expected: 7 })));
+    assert_matches!(view.append(&hole), Err(LogError::Gap { found: 8, expected: 7 }));
     assert_eq!((view.first(), view.last()), (3, 5));
 }
 
@@ -285,8 +286,8 @@ fn a_fault_of_the_log_is_kept_for_whoever_catches_the_panic() {
     }
     let begin = Some(mark(5, 1)); // no entry follows, so opening reads nothing
     let mut view = LogView::new(Arc::new(Broken), begin, hard_state(1, 0, 5), 0).expect("opens");
-    assert!(matches!(get(&view, 1, 3), Err(raft::Error::Store(StorageError::Other(_)))));
-    assert!(matches!(view.take_error(), Some(LogError::Corrupt { .. })));
+    assert_matches!(get(&view, 1, 3), Err(raft::Error::Store(StorageError::Other(_))));
+    assert_matches!(view.take_error(), Some(LogError::Corrupt { .. }));
     assert!(view.take_error().is_none());
 }
 

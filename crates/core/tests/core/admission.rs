@@ -40,7 +40,8 @@ fn entries_that_the_writer_has_acknowledged_are_not_missed_while_they_are_overwr
         sim.core(2).handle_message(from, append).expect("it continues the log");
         sim.poll(2);
     }
-    assert!(sim.write(2) && sim.sync(2));
+    assert!(sim.write(2));
+    assert!(sim.sync(2));
     assert_eq!(sim.core(2).durable_index(), last);
     sim.core(2).handle_acknowledged(term, last + 2, last + 1);
     assert!(sim.core(2).is_driven(), "it has lost nothing (M19)");

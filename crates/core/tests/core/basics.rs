@@ -1,5 +1,6 @@
 //! Several cores without threads, wired by hand. The test chooses each step, so every run is the same.
 
+use assert_matches::assert_matches;
 use oarlock_core::{ChangeMembersError, MembersApplied, ProposeError, Role, StepError};
 use oarlock_membership::record::ConfChangeTransition;
 use oarlock_membership::{Change, ChangeEntry, ChangeError};
@@ -137,7 +138,7 @@ fn a_doubled_forward_takes_effect_once() {
     let mut sim = elected(3);
     sim.propose(2, "a");
     let (from, to, packet) = sim.net.pop_back().expect("the forward");
-    assert!(matches!(packet, Packet::Forward(_)));
+    assert_matches!(packet, Packet::Forward(_));
     sim.deliver(from, to, packet.clone());
     sim.deliver(from, to, packet.clone());
     sim.settle();
@@ -429,7 +430,8 @@ fn a_leader_whose_disk_stalls_when_check_quorum_has_just_looked_hands_over() {
         sim.core(1).handle_tick();
         sim.core(1).status().peers.iter().all(|peer| peer.id == 1 || !peer.recently_active)
     });
-    assert!(quorum_checked && sim.leader() == Some(1));
+    assert!(quorum_checked);
+    assert_eq!(sim.leader(), Some(1));
     assert!(sim.core(1).successor().is_some(), "nobody leads after it");
     sim.core(1).handle_disk_stall(true);
     sim.poll(1);
@@ -442,9 +444,7 @@ fn a_lone_voter_whose_disk_stalls_refuses_and_stays() {
     let mut sim = elected(1);
     sim.core(1).handle_disk_stall(true);
     let id = sim.propose(1, "a");
-    assert!(
-        matches!(&sim.reports(1).refused[..], [(refused, ProposeError::Busy(_))] if *refused == id)
-    );
+    assert_matches!(&sim.reports(1).refused[..], [(refused, ProposeError::Busy(_))] if *refused == id);
     assert_eq!(sim.leader(), Some(1));
     sim.core(1).handle_disk_stall(false);
     sim.propose(1, "b");

@@ -1,6 +1,7 @@
 //! The core asks for entries that are not in memory, for followers and for the state machine, and does not wait for
 //! them (O12).
 
+use assert_matches::assert_matches;
 use oarlock_core::Fetch;
 use oarlock_logstore::LogError;
 use oarlock_membership::{Change, ChangeEntry};
@@ -231,10 +232,10 @@ fn a_log_that_does_not_read_back_ends_the_node() {
     let mut sim = behind(3, &[3]);
     let fetch = first_fetch(&mut sim);
     let damage = || LogError::Corrupt { detail: "entry 7".into(), place: None };
-    assert!(matches!(
+    assert_matches!(
         sim.core(1).handle_fetched(fetch, Err(damage())),
         Err(LogError::Corrupt { .. })
-    ));
+    );
     for wrong in [0, 1] {
         let mut sim = behind(3, &[3]);
         let fetch = first_fetch(&mut sim);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use oarlock_core::{Busy, Config, ProposeError};
 use oarlock_membership::{Change, ChangeEntry, ProposalId};
 use oarlock_sim::harness::Proposal;
@@ -151,7 +152,7 @@ fn heartbeats_reads_and_acknowledgements_pass_held_commands() {
             }
         });
         assert_eq!(appended, 0);
-        assert!(matches!(leader.sim.reports(1).reads[..], [(7, _)]));
+        assert_matches!(leader.sim.reports(1).reads[..], [(7, _)]);
         assert_eq!(leader.sim.core(2).vitals().commit, last);
     }
 }

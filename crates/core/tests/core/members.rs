@@ -1,5 +1,6 @@
 //! Future voters, expected members and demotions (M4 to M6, L10).
 
+use assert_matches::assert_matches;
 use oarlock_core::{Busy, ChangeMembersError, ProposeError, Role};
 use oarlock_membership::{Change, ChangeError, ChangeRequest};
 
@@ -135,5 +136,5 @@ fn a_member_that_is_elected_before_its_demotion_is_applied_steps_down() {
 
     sim.cut.clear();
     pass_ticks(&mut sim, 6 * ELECTION_TICKS);
-    assert!(matches!(sim.leader(), Some(1 | 3)));
+    assert_matches!(sim.leader(), Some(1 | 3));
 }

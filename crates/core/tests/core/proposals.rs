@@ -1,5 +1,6 @@
 //! Proposals across changes of the leader: each gets one true result, without waiting for its deadline (O29).
 
+use assert_matches::assert_matches;
 use oarlock_core::{ProposeError, Unknown};
 use oarlock_membership::record::ConfChangeTransition;
 use oarlock_membership::{Change, ChangeEntry, ProposalId};
@@ -308,7 +309,7 @@ fn a_forward_that_is_sent_again_is_appended_once() {
     }
     wait_for_an_answer(&mut sim);
     assert_eq!(appended(&sim, "a write"), 1);
-    assert!(matches!(sim.reports(2).changed[..], [(_, Ok(()))]));
+    assert_matches!(sim.reports(2).changed[..], [(_, Ok(()))]);
     assert_eq!(sim.reports(2).refused, []);
 }
 

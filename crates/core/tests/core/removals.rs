@@ -1,5 +1,6 @@
 //! Removals leave a cluster that can elect a leader (O44), and a leader hands over before its own (M6).
 
+use assert_matches::assert_matches;
 use oarlock_core::{Busy, ProposeError, Role, StepError, Vitals};
 use oarlock_membership::record::ConfChangeTransition;
 use oarlock_membership::{Change, ChangeEntry};
@@ -25,7 +26,7 @@ fn a_removal_is_answered_only_when_its_commit_is_durable() {
     while sim.apply(1) {}
     assert!(sim.reports(1).changed.is_empty(), "answered before the commit is durable");
     sim.settle();
-    assert!(matches!(sim.reports(1).changed[..], [(_, Ok(()))]));
+    assert_matches!(sim.reports(1).changed[..], [(_, Ok(()))]);
     assert!(sim.reports(2).removed, "the removed member was not told");
 }
 
@@ -91,7 +92,7 @@ fn a_leader_hands_over_before_it_is_removed() {
         let id = sim.change(caller, ChangeEntry::new(Change::Remove(1)));
         sim.settle(); // no tick passes, so no election timeout either
         assert_eq!(sim.leader(), Some(2), "no successor");
-        assert!(matches!(sim.reports(caller).changed[..], [(answered, Ok(()))] if answered == id));
+        assert_matches!(sim.reports(caller).changed[..], [(answered, Ok(()))] if answered == id);
         assert!(sim.reports(1).removed);
     }
 }
@@ -161,7 +162,8 @@ fn transferring_to_a_leaving_member() -> Sim {
 fn removed_as_leader() -> Sim {
     let mut sim = transferring_to_a_leaving_member();
     sim.settle();
-    assert!(sim.reports(2).removed && sim.core(2).vitals().role == Role::Leader);
+    assert!(sim.reports(2).removed);
+    assert_eq!(sim.core(2).vitals().role, Role::Leader);
     sim
 }
 
@@ -174,7 +176,8 @@ fn a_write_may_finish_after_its_leader_has_applied_its_own_removal() {
     }
     sim.propose(2, "in flight");
     while sim.apply(2) {}
-    assert!(sim.reports(2).removed && sim.core(2).vitals().role == Role::Leader);
+    assert!(sim.reports(2).removed);
+    assert_eq!(sim.core(2).vitals().role, Role::Leader);
     assert!(sim.persist(2), "no write was in flight");
 }
 

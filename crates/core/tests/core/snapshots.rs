@@ -231,7 +231,10 @@ fn a_member_that_waits_for_a_snapshot_or_restores_it_is_not_reported_as_stuck() 
     sim.snapshot(1);
     sim.propose(1, "after");
     six_timeouts(&mut sim, |sim| _ = sim.persist(JOINER));
-    assert!(sim.lines(JOINER).is_empty() && sim.core(JOINER).vitals().commit > 10);
+    let lines = sim.lines(JOINER);
+    assert!(lines.is_empty(), "{lines:?}");
+    let commit = sim.core(JOINER).vitals().commit;
+    assert!(commit > 10, "commit index {commit}");
     assert_eq!(sim.reports(1).stuck, [], "while the snapshot is restored");
 
     sim.run_heartbeats();

@@ -1,6 +1,7 @@
 //! Transfers of the leadership delay writes, and refuse none. Those to dead members stop writes for one election
 //! timeout, however often they are requested (O53).
 
+use assert_matches::assert_matches;
 use oarlock_core::{Busy, Config, ProposeError, StepError, TransferError};
 use oarlock_membership::ChangeRequest;
 use raft::eraftpb::{Message, MessageType};
@@ -111,7 +112,7 @@ fn a_transfer_that_a_follower_forwards_is_refused() {
     let term = sim.core(1).vitals().term;
     let mut request = Message { from: 2, to: 1, term, ..Message::default() };
     request.set_msg_type(MessageType::MsgTransferLeader);
-    assert!(matches!(sim.core(1).handle_message(2, request), Err(StepError::Refused(_))));
+    assert_matches!(sim.core(1).handle_message(2, request), Err(StepError::Refused(_)));
     assert!(!sim.core(1).is_transferring());
 }
 
@@ -203,7 +204,7 @@ fn a_followers_proposals_wait_for_the_next_leader() {
         assert_eq!(sim.leader(), Some(3));
         sim.run_heartbeats();
         assert_eq!(sim.lines(2), ["a", "b"], "after {ticks} ticks");
-        assert!(matches!(sim.reports(2).changed[..], [(id, Ok(()))] if id == change));
+        assert_matches!(sim.reports(2).changed[..], [(id, Ok(()))] if id == change);
     }
 }
 

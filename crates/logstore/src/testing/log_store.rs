@@ -279,11 +279,15 @@ fn reads_are_bounded<F: LogFixture>(fixture: &mut F) {
     let some = read(1, 11, 250).expect("there");
     assert!((1..=3).contains(&some), "{some} entries of 100 bytes within 250");
     assert_eq!(read(4, 4, u64::MAX).expect("nothing is asked for"), 0);
-    assert!(matches!(read(9, 12, u64::MAX), Err(LogError::Unavailable { .. })));
-    assert!(matches!(reader.term(11), Err(LogError::Unavailable { .. })));
+    let beyond = read(9, 12, u64::MAX);
+    assert!(matches!(beyond, Err(LogError::Unavailable { .. })), "{beyond:?}");
+    let term = reader.term(11);
+    assert!(matches!(term, Err(LogError::Unavailable { .. })), "{term:?}");
     log.append(&LogBatch { install: Some(mark(20, 2)), ..LogBatch::default() }).expect("it fits");
-    assert!(matches!(read(3, 4, u64::MAX), Err(LogError::Compacted { .. })));
-    assert!(matches!(reader.term(3), Err(LogError::Compacted { .. })));
+    let replaced = read(3, 4, u64::MAX);
+    assert!(matches!(replaced, Err(LogError::Compacted { .. })), "{replaced:?}");
+    let term = reader.term(3);
+    assert!(matches!(term, Err(LogError::Compacted { .. })), "{term:?}");
 }
 
 fn kinds_and_empty_data_are_kept<F: LogFixture>(fixture: &mut F) {

@@ -167,7 +167,10 @@ fn what_is_open_stays_readable<F: SnapshotFixture>(fixture: &mut F) {
     put(&store, id(5), b"another");
     put(&store, id(6), b"newer");
     store.purge(6).expect("what is open stays");
-    assert!(read(purged) == whole && read(replaced) == whole);
+    let purged = read(purged);
+    assert!(purged == whole, "other content after a purge: {} bytes", purged.len());
+    let replaced = read(replaced);
+    assert!(replaced == whole, "other content after a replacement: {} bytes", replaced.len());
 }
 
 fn a_purge_removes_what_is_older<F: SnapshotFixture>(fixture: &mut F) {

@@ -1,5 +1,6 @@
 //! The parts for a log store of one's own: the bytes of states and entries, and the state after a batch.
 
+use assert_matches::assert_matches;
 use oarlock_logstore::encoding::{
     DecodeError, decode_entry, decode_state, encode_entry, encode_state,
 };
@@ -63,13 +64,13 @@ fn an_intact_record_that_cannot_be_used_says_why() {
     assert_eq!(state(b"S\x02"), DecodeError::Version(2));
     let ends_before_it_begins = b"S\x01\x30\x05\x38\x03";
     assert_eq!(state(ends_before_it_begins), DecodeError::Bounds { first: 5, last: 3 });
-    assert!(matches!(state(b"S\x01\xff"), DecodeError::Malformed(_)));
+    assert_matches!(state(b"S\x01\xff"), DecodeError::Malformed(_));
     let unknown_kind = b"E\x01\x08\x01\x18\x80\x02";
     let entry = decode_entry(&with_checksum(unknown_kind));
     assert_eq!(entry, Err(DecodeError::EntryKind { index: 1, kind: 256 }));
 
     assert!(matches!(state(b"S\x02").into(), LogError::Other(_)), "a newer version is no damage");
-    assert!(matches!(state(b"S\x01\xff").into(), LogError::Corrupt { .. }));
+    assert_matches!(state(b"S\x01\xff").into(), LogError::Corrupt { .. });
 }
 
 /// The example `own_store` runs the whole conformance suite over `LogState::after`. The suite lacks these cases.
@@ -84,7 +85,7 @@ fn a_batch_neither_reaches_outside_of_the_log_nor_lowers_its_mark() {
     }
     let compact =
         |index| state.after(&LogBatch { compact: Some(mark(index, 1)), ..LogBatch::default() });
-    assert!(matches!(compact(10), Err(LogError::Unavailable { index: 10, last: 9 })));
+    assert_matches!(compact(10), Err(LogError::Unavailable { index: 10, last: 9 }));
     assert_eq!(compact(9).expect("the last entry").snapshot_index(), 9);
     assert_eq!(compact(4).expect("an older mark is ignored"), state);
 }

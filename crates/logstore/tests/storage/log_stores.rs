@@ -1,5 +1,6 @@
 //! Every log of this crate keeps the promises of `LogStore`.
 
+use assert_matches::assert_matches;
 use oarlock_logstore::testing::{LogFixture, log_store};
 use oarlock_logstore::{LogStore, MemStore, convert};
 
@@ -41,7 +42,7 @@ fn a_failed_sync_poisons_for_good() {
     log.fail_next_sync();
     assert!(log.sync().is_err());
     for _ in 0..3 {
-        assert!(matches!(log.sync(), Err(oarlock_logstore::LogError::Poisoned { .. })));
+        assert_matches!(log.sync(), Err(oarlock_logstore::LogError::Poisoned { .. }));
     }
 }
 
@@ -211,11 +212,11 @@ mod wal {
         let mut log = options(&disk).create().expect("a new disk takes a log");
         log.append(&LogBatch { metadata: Some("x".into()), ..LogBatch::default() }).expect("fits");
         disk.fail_nth(Op::Sync, 1, Fault::Io);
-        assert!(matches!(log.sync(), Err(LogError::Io { .. })));
+        assert_matches!(log.sync(), Err(LogError::Io { .. }));
         disk.heal();
-        assert!(matches!(log.sync(), Err(LogError::Poisoned { .. })));
+        assert_matches!(log.sync(), Err(LogError::Poisoned { .. }));
         let batch = LogBatch { metadata: Some("y".into()), ..LogBatch::default() };
-        assert!(matches!(log.append(&batch), Err(LogError::Poisoned { .. })));
+        assert_matches!(log.append(&batch), Err(LogError::Poisoned { .. }));
     }
 
     /// The first failure may be in the log's maintenance, whose result no caller sees.
@@ -265,7 +266,7 @@ mod wal {
         let mut entry = oarlock_logstore::testing::entry(1, 1);
         entry.set_context("ctx".into());
         let batch = LogBatch { entries: &[entry], ..LogBatch::default() };
-        assert!(matches!(log.append(&batch), Err(LogError::Other(_))));
+        assert_matches!(log.append(&batch), Err(LogError::Other(_)));
         assert_eq!(log.state().expect("readable").last_index, 0);
     }
 

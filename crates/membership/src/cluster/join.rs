@@ -106,6 +106,8 @@ where
 
 #[cfg(test)]
 mod tests {
+    use assert_matches::assert_matches;
+
     use super::*;
 
     fn member(id: u64, urls: &[&str]) -> Member {
@@ -138,7 +140,7 @@ mod tests {
         assert_eq!(match_peers(&list, &members, "y").expect("the lists agree").id, 2);
         let twice = [("x", [one]), ("y", ["http://[fd00::1]:2380"])];
         let refused = match_peers(&twice, &members, "y").expect_err("two members at one address");
-        assert!(matches!(refused, JoinError::Initial(InitialError::DuplicateUrl { .. })));
+        assert_matches!(refused, JoinError::Initial(InitialError::DuplicateUrl { .. }));
     }
 
     /// The cases of etcd's TestClusterValidateAndAssignIDsBad, and those that only this crate refuses.

@@ -1,5 +1,6 @@
 //! The applied membership: refused changes and the order of checks, the effect of changes, orders, agreement, storage.
 
+use assert_matches::assert_matches;
 use oarlock_membership::record::{ClusterRecord, ConfChangeTransition, ConfState};
 use oarlock_membership::{
     Applied, Change, ChangeEntry, ChangeError, Cluster, Configuration, ConfigurationError,
@@ -95,7 +96,8 @@ fn a_change_says_what_it_did() {
     assert_eq!(cluster.apply(&Change::AddLearner(member_at(2, 2))), Ok(Applied::Added(learning)));
     assert_eq!(cluster.apply(&Change::Promote(2)), Ok(Applied::Promoted(member_at(2, 2))));
     assert_eq!(cluster.apply(&Change::Remove(2)), Ok(Applied::Removed(member_at(2, 2))));
-    assert!(cluster.is_removed(2) && cluster.member(2).is_none());
+    assert!(cluster.is_removed(2), "{cluster:?}");
+    assert_eq!(cluster.member(2), None);
     assert_eq!(Vec::from_iter(cluster.members().map(|member| member.id)), [1]);
 }
 
@@ -119,7 +121,8 @@ fn lookups_find_members_in_order() {
     for url in ["http://127.0.0.1:2", "http://[::ffff:127.0.0.1]:2"] {
         assert_eq!(cluster.member_by_peer_url(url).map(|member| member.id), Some(2), "{url}");
     }
-    assert!(cluster.member_by_name("four").is_none() && cluster.member(4).is_none());
+    assert_eq!(cluster.member_by_name("four"), None);
+    assert_eq!(cluster.member(4), None);
     assert_eq!((cluster.id(), cluster.max_learners(), cluster.epoch()), (7, 1, 0));
 }
 
@@ -182,7 +185,8 @@ fn a_joint_change_is_taken_whole_or_not_at_all() {
     assert!(cluster.member(4).is_none(), "what raft refuses is not taken here either");
     let left =
         cluster.apply_entry(&done.configuration, &ChangeEntry::leave_joint()).expect("joint");
-    assert!(left.applied.is_empty() && !left.configuration.contains(1));
+    assert!(left.applied.is_empty(), "{:?}", left.applied);
+    assert!(!left.configuration.contains(1), "{:?}", left.configuration);
     cluster.agrees_with(&left.configuration.to_conf_state()).expect("in step");
 }
 
@@ -196,7 +200,8 @@ fn orders_are_obeyed_where_requests_are_refused() {
     };
     let (revived, applied) = ordered(voter(4)).expect("an order");
     assert_eq!(applied, Applied::Added(member_at(4, 4)));
-    assert!(!revived.is_removed(4) && revived.epoch() == 5);
+    assert!(!revived.is_removed(4), "{revived:?}");
+    assert_eq!(revived.epoch(), 5);
 
     assert_eq!(ordered(voter(2)).expect("an order").1, Applied::Unchanged);
     assert_eq!(ordered(voter(1)).expect("an order").1, Applied::Promoted(member_at(1, 1)));
@@ -299,7 +304,7 @@ fn a_damaged_snapshot_head_is_refused() {
     assert_eq!(decode(|record| record.members[0].id = 2), HeadError::Twice { id: 2 });
     assert_eq!(decode(|record| record.removed.push(3)), HeadError::MemberAndRemoved { id: 3 });
     assert_eq!(decode(|record| record.members.truncate(1)), HeadError::NoVoters);
-    assert!(matches!(Cluster::decode(&[0xff]), Err(HeadError::Malformed(_))));
+    assert_matches!(Cluster::decode(&[0xff]), Err(HeadError::Malformed(_)));
     assert_eq!(
         Cluster::decode(&[]),
         Err(HeadError::Version { version: 0 }),

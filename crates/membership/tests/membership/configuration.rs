@@ -1,5 +1,6 @@
 //! Raft's configuration: which changes are allowed, their results, and the configuration after a log.
 
+use assert_matches::assert_matches;
 use oarlock_membership::record::{
     ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
 };
@@ -129,7 +130,7 @@ fn illegal_records_are_refused() {
         assert_eq!(Configuration::from_conf_state(&state(text)), Err(error), "{text:?}");
     }
     let unknown = ConfChangeV2 { transition: 9, ..ConfChangeV2::default() };
-    assert!(matches!(Configuration::default().changed(&unknown), Err(E::Record(_))));
+    assert_matches!(Configuration::default().changed(&unknown), Err(E::Record(_)));
 }
 
 #[test]
@@ -139,7 +140,8 @@ fn everybody_is_in_the_set_of_ids() {
     for id in [1, 2, 3] {
         assert!(joint.contains(id));
     }
-    assert!(!joint.contains(4) && joint.is_joint());
+    assert!(!joint.contains(4), "{joint:?}");
+    assert!(joint.is_joint(), "{joint:?}");
 }
 
 /// An entry of either form; a single automatic step is V1.

@@ -1,5 +1,6 @@
 //! Conditions, demotions, later promotions and limits of learners, each on its way through a log entry.
 
+use assert_matches::assert_matches;
 use oarlock_membership::record::{ConfChangeTransition, ConfChangeV2};
 use oarlock_membership::{
     Change, ChangeError, ChangeRequest, Cluster, Configuration, EntryKind, EntryView, Member,
@@ -43,7 +44,8 @@ fn a_plain_request_has_the_bytes_of_its_entry() {
 #[test]
 fn a_change_without_a_context_is_a_plain_request() {
     let request = read(EntryKind::ConfChangeV2, b"").expect("raft-rs proposes this");
-    assert!(request.is_plain() && request.entry().leaves_joint());
+    assert!(request.is_plain(), "{request:?}");
+    assert!(request.entry().leaves_joint(), "{request:?}");
 }
 
 #[test]
@@ -93,5 +95,5 @@ fn a_demotion_inside_a_joint_change_is_unreadable() {
     let (kind, data) = ChangeRequest::demote(2).encode();
     let mut change = ConfChangeV2::decode(data).expect("decodes");
     change.transition = ConfChangeTransition::Explicit as i32;
-    assert!(matches!(read(kind, &change.encode_to_vec()), Err(ReadFault::Intent)));
+    assert_matches!(read(kind, &change.encode_to_vec()), Err(ReadFault::Intent));
 }

@@ -1,5 +1,6 @@
 //! Plans for a forced standalone restart: the kept and the appended entries, and refused plans.
 
+use assert_matches::assert_matches;
 use oarlock_membership::record::{ConfChangeTransition, ConfState};
 use oarlock_membership::{
     Change, ChangeEntry, Cluster, EntryKind, EntryView, HardState, History, Member, PlanError,
@@ -343,10 +344,10 @@ fn impossible_logs_are_refused() {
         refused(Case { conf: illegal, ..base() }),
         "configuration of the snapshot: no voter would be left"
     );
-    assert!(matches!(
+    assert_matches!(
         Case { conf: voters(&[1]), ..base() }.plan(KEEP),
         Err(PlanError::Disagreement(_))
-    ));
+    );
     let mut term = base();
     term.hard_state.term = u64::MAX;
     assert_eq!(refused(term), format!("no term is left above {}", u64::MAX));

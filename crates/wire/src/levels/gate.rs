@@ -222,7 +222,8 @@ mod tests {
         gate.follow(&rises);
         assert!(gate.may_carry(&append(2, 6)), "it reads what comes before");
         assert!(!gate.may_carry(&append(2, 7)), "an entry that it cannot read is sent");
-        assert!(gate.may_carry(&append(3, 7)) && gate.may_carry(&append(4, 7)));
+        assert!(gate.may_carry(&append(3, 7)));
+        assert!(gate.may_carry(&append(4, 7)));
         rises.apply(7, ONE);
         gate.follow(&rises);
         assert!(!gate.may_carry(&append(2, 6)), "it would be told of what follows");

@@ -1,5 +1,6 @@
 //! Tests of the encoding of messages: round trips, fixed bytes, limits, and malformed input.
 
+use assert_matches::assert_matches;
 use oarlock_logstore::{convert, testing};
 use proptest::prelude::*;
 use raft::eraftpb::{ConfState, EntryType, Snapshot};
@@ -340,7 +341,7 @@ fn the_largest_message_fits_and_a_larger_one_is_refused() {
     assert!(head.len() <= MAX_HEAD);
     assert!(decode(head, payloads).is_ok());
     message.set_entries(convert::list_to_raft(entries(MAX_ENTRIES + 1)));
-    assert!(matches!(encode(&message), Err(WireError::TooLarge { .. })));
+    assert_matches!(encode(&message), Err(WireError::TooLarge { .. }));
     let large = Bytes::from(vec![0; MAX_HEAD + 1]);
     assert!(matches!(decode(large, vec![]), Err(WireError::TooLarge { .. })), "before decoding");
 }

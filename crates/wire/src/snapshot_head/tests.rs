@@ -1,3 +1,4 @@
+use assert_matches::assert_matches;
 use oarlock_membership::{Change, Member, ProposalId};
 use proptest::prelude::*;
 
@@ -52,12 +53,12 @@ fn every_flipped_bit_is_noticed() {
 #[test]
 fn faults_are_told_apart() {
     let read = |content: &[u8]| SnapshotHead::read_from(&mut { content });
-    assert!(matches!(read(b""), Err(SnapshotHeadError::Io(_))));
-    assert!(matches!(read(b"not a snapshot, clearly"), Err(SnapshotHeadError::Magic)));
+    assert_matches!(read(b""), Err(SnapshotHeadError::Io(_)));
+    assert_matches!(read(b"not a snapshot, clearly"), Err(SnapshotHeadError::Magic));
     let endless = [MAGIC.as_slice(), &[0xff; 8]].concat();
     assert!(matches!(read(&endless), Err(SnapshotHeadError::TooLarge { .. })), "not allocated");
     let huge = Bytes::from(vec![0; SnapshotHead::MAX + 1]);
-    assert!(matches!(SnapshotHead::decode(huge), Err(SnapshotHeadError::TooLarge { .. })));
+    assert_matches!(SnapshotHead::decode(huge), Err(SnapshotHeadError::TooLarge { .. }));
 
     let record = |change: fn(&mut HeadRecord)| {
         let mut record = HeadRecord::decode(head(7, 2).encode()).expect("just encoded");
@@ -65,20 +66,20 @@ fn faults_are_told_apart() {
         SnapshotHead::decode(record.encode_to_vec().into())
     };
     assert!(record(|_| ()).is_ok());
-    assert!(matches!(record(|r| r.version = 3), Err(SnapshotHeadError::Version(3))));
-    assert!(matches!(record(|r| r.version = 2), Err(SnapshotHeadError::Inconsistent(_))));
-    assert!(matches!(record(|r| r.library_level = 1), Err(SnapshotHeadError::Inconsistent(_))));
+    assert_matches!(record(|r| r.version = 3), Err(SnapshotHeadError::Version(3)));
+    assert_matches!(record(|r| r.version = 2), Err(SnapshotHeadError::Inconsistent(_)));
+    assert_matches!(record(|r| r.library_level = 1), Err(SnapshotHeadError::Inconsistent(_)));
     let newer: fn(&mut HeadRecord) = |r| (r.version, r.library_level) = (2, levels::LIBRARY + 1);
     let refused = record(newer).expect_err("of a newer version").to_string();
     assert!(refused.contains(&format!("level {}", levels::LIBRARY + 1)), "{refused}");
     assert!(refused.contains(&format!("reads up to {}", levels::LIBRARY)), "{refused}");
-    assert!(matches!(record(|r| r.index = 0), Err(SnapshotHeadError::Inconsistent(_))));
+    assert_matches!(record(|r| r.index = 0), Err(SnapshotHeadError::Inconsistent(_)));
     let without_voter: fn(&mut HeadRecord) = |r| {
         r.conf_state.as_mut().expect("there is one").voters.pop();
     };
-    assert!(matches!(record(without_voter), Err(SnapshotHeadError::Inconsistent(_))));
-    assert!(matches!(record(|r| r.cluster = "x".into()), Err(SnapshotHeadError::Malformed(_))));
-    assert!(matches!(record(|r| r.window = "x".into()), Err(SnapshotHeadError::Malformed(_))));
+    assert_matches!(record(without_voter), Err(SnapshotHeadError::Inconsistent(_)));
+    assert_matches!(record(|r| r.cluster = "x".into()), Err(SnapshotHeadError::Malformed(_)));
+    assert_matches!(record(|r| r.window = "x".into()), Err(SnapshotHeadError::Malformed(_)));
 }
 
 #[test]

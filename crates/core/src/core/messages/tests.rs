@@ -2,6 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use assert_matches::assert_matches;
 use oarlock_logstore::testing::{entries, entry, hard_state, mark};
 use oarlock_logstore::{LogBatch, LogStore, MemStore, SnapshotMark, convert};
 use oarlock_wire::{Refused, View, check_conf_state, validate};
@@ -508,7 +509,7 @@ fn a_vote_before_our_log_is_durable_is_refused() {
     node.write();
     node.raw.campaign().expect("promotable");
     let vote = message(MessageType::MsgRequestPreVoteResponse, 3);
-    assert!(matches!(node.validate(2, &vote), Err(Refused::NotNow(_))));
+    assert_matches!(node.validate(2, &vote), Err(Refused::NotNow(_)));
     node.settle();
     node.persist();
     assert_eq!(node.validate(2, &vote), Ok(()));
@@ -520,7 +521,7 @@ fn no_election_while_a_snapshot_is_being_installed() {
     let mut node = Node::follower();
     node.raw.step(snapshot(2, &mark(20, 2))).expect("a snapshot");
     let order = message(MessageType::MsgTimeoutNow, 2);
-    assert!(matches!(node.validate(2, &order), Err(Refused::NotNow(_))));
+    assert_matches!(node.validate(2, &order), Err(Refused::NotNow(_)));
     node.settle();
     assert_eq!(node.validate(2, &order), Ok(()), "it is applied now");
 }

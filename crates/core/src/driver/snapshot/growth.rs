@@ -74,6 +74,7 @@ mod tests {
     #[test]
     fn a_large_state_is_written_once_for_half_as_much_log() {
         let has_grown = |since| has_grown(2048 * MIB, 2048 * MIB, since, &Config::new());
-        assert!(!has_grown(1023 * MIB) && has_grown(1024 * MIB));
+        assert!(!has_grown(1023 * MIB));
+        assert!(has_grown(1024 * MIB));
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of the reads that another thread makes for a `LogView`.
 
+use assert_matches::assert_matches;
+
 use super::*;
 
 /// Requests entries as raft-rs does for a message to a follower.
@@ -167,8 +169,8 @@ fn a_read_that_fails_or_brings_something_else_is_an_error() {
     let (_, mut view, _) = mostly_on_disk();
     assert!(unavailable(send(&view, 2, u64::MAX)));
     let fetch = view.take_fetch().expect("noted");
-    assert!(matches!(
+    assert_matches!(
         view.put_fetched(&fetch, Err(LogError::Poisoned { cause: None })),
         Err(LogError::Poisoned { .. })
-    ));
+    );
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use oarlock_core::bootstrap::{Boot, BootError, Metadata, boot};
 use oarlock_logstore::testing::hard_state;
 use oarlock_logstore::{
@@ -87,7 +88,7 @@ fn the_healthy_log_starts_from_its_snapshot() {
 #[test]
 fn a_log_is_founded_or_joined_once() {
     let mut place = Place::memory();
-    assert!(matches!(restart(&mut place), Err(BootError::NotInitialised)));
+    assert_matches!(restart(&mut place), Err(BootError::NotInitialised));
     let id = place.found(3).id;
     let cluster = founders(3);
     for boot in
@@ -105,7 +106,7 @@ fn a_log_is_founded_or_joined_once() {
 fn a_log_that_is_not_ours_is_left_alone() {
     let mut place = Place::memory();
     place.write(&LogBatch { entries: &empties(1, 2, 1), ..LogBatch::default() });
-    assert!(matches!(refused(&mut place), BootError::ForeignLog { last: 2 }));
+    assert_matches!(refused(&mut place), BootError::ForeignLog { last: 2 });
     let cluster = founders(1);
     let id = cluster.members().next().expect("one").id;
     let result = place.boot(&Boot::New { id, cluster });
@@ -113,7 +114,7 @@ fn a_log_that_is_not_ours_is_left_alone() {
     let mut place = Place::memory();
     place
         .write(&LogBatch { metadata: Some("member 1 of cluster 7".into()), ..LogBatch::default() });
-    assert!(matches!(refused(&mut place), BootError::Metadata(_)));
+    assert_matches!(refused(&mut place), BootError::Metadata(_));
 }
 
 #[test]
@@ -123,22 +124,22 @@ fn who_founds_or_joins_is_checked() {
     let id = cluster.members().next().expect("two").id;
     let new = |id, cluster: &Cluster| Boot::New { id, cluster: cluster.clone() };
     let join = |id, cluster: &Cluster| Boot::Join { id, cluster: cluster.clone() };
-    assert!(matches!(boot(&new(0, &cluster)), BootError::ZeroId));
-    assert!(matches!(boot(&join(0, &cluster)), BootError::ZeroId));
-    assert!(matches!(boot(&join(77, &cluster)), BootError::NotAMember { id: 77 }));
-    assert!(matches!(boot(&new(77, &cluster)), BootError::NotAMember { id: 77 }));
+    assert_matches!(boot(&new(0, &cluster)), BootError::ZeroId);
+    assert_matches!(boot(&join(0, &cluster)), BootError::ZeroId);
+    assert_matches!(boot(&join(77, &cluster)), BootError::NotAMember { id: 77 });
+    assert_matches!(boot(&new(77, &cluster)), BootError::NotAMember { id: 77 });
     let mut nameless = cluster.clone();
     nameless.set_id(0);
-    assert!(matches!(boot(&new(id, &nameless)), BootError::ZeroId));
+    assert_matches!(boot(&new(id, &nameless)), BootError::ZeroId);
 
     let mut later = cluster;
     let learner = Member::joining(["http://127.0.0.1:9"], 1);
     later.apply(&Change::AddLearner(learner.clone())).expect("new");
-    assert!(matches!(boot(&new(id, &later)), BootError::Founders(_)));
+    assert_matches!(boot(&new(id, &later)), BootError::Founders(_));
     later.apply(&Change::Remove(learner.id)).expect("known");
-    assert!(matches!(boot(&new(id, &later)), BootError::Founders(_)));
+    assert_matches!(boot(&new(id, &later)), BootError::Founders(_));
     let removed = boot(&join(learner.id, &later));
-    assert!(matches!(removed, BootError::Removed { id } if id == learner.id));
+    assert_matches!(removed, BootError::Removed { id } if id == learner.id);
 }
 
 /// etcd panics here, deep inside of raft: "tocommit is out of range".
@@ -245,7 +246,7 @@ fn a_removed_member_is_told_to_stay_away() {
     let id = cluster.members().next().expect("three").id;
     cluster.apply(&Change::Remove(id)).expect("known");
     place.snapshot(&head_of(&cluster, 8, 1));
-    assert!(matches!(refused(&mut place), BootError::Removed { id: removed } if removed == id));
+    assert_matches!(refused(&mut place), BootError::Removed { id: removed } if removed == id);
 }
 
 /// The member's vote counts until the joint configuration is left, and may be needed to leave it.
@@ -275,13 +276,13 @@ fn terms_never_go_back() {
         matches!(error, BootError::TermGoesBack { index: 11, term: 2, previous: 3 }),
         "{error}"
     );
-    assert!(matches!(with(&[empty(10, 0)], 3), BootError::TermGoesBack { index: 10, .. }));
+    assert_matches!(with(&[empty(10, 0)], 3), BootError::TermGoesBack { index: 10, .. });
     let error = with(&[empty(10, 4)], 3);
     assert!(matches!(error, BootError::TermBehindLog { term: 3, last_term: 4 }), "{error}");
     let mut place = Place::memory();
     let metadata = Some(metadata_of(&founders(3)).encode());
     place.write(&LogBatch { metadata, entries: &[empty(1, 0)], ..LogBatch::default() });
-    assert!(matches!(refused(&mut place), BootError::TermGoesBack { index: 1, .. }));
+    assert_matches!(refused(&mut place), BootError::TermGoesBack { index: 1, .. });
     let (_, mut place) = healthy();
     place.write(&LogBatch {
         entries: &[empty(7, 1)],
@@ -310,7 +311,7 @@ fn entries_that_nobody_here_writes_are_refused() {
     let unknown = convert::entry(10, 1, EntryType::EntryConfChange, unknown_type);
     assert!(matches!(with(unknown), BootError::Change { index: 10, .. }), "of unknown type");
     let garbage = convert::entry(10, 1, EntryType::EntryConfChangeV2, &b"\xff"[..]);
-    assert!(matches!(with(garbage), BootError::Change { index: 10, .. }));
+    assert_matches!(with(garbage), BootError::Change { index: 10, .. });
 }
 
 /// Every member refuses such a change when it is applied. If the boot were stricter, no member could start again.

@@ -13,6 +13,7 @@ mod welcome;
 
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use oarlock_core::bootstrap::{Boot, BootError, Metadata, Recovered, boot, is_initialised};
 use oarlock_logstore::{LogBatch, LogStore, MemSnapshots, MemStore};
 use oarlock_membership::{Change, Cluster, Member};
@@ -33,7 +34,8 @@ fn founding_writes_one_entry_per_founder() {
         assert_eq!((state.term, state.vote, state.commit), (1, 0, 3));
         assert_eq!(first.cluster, Cluster::new(cluster.id()), "empty: a joiner replays the same");
         assert_eq!(first.contacts, cluster.members().cloned().collect::<Vec<_>>());
-        assert!(first.birth != 0 && first.snapshot.is_none());
+        assert_ne!(first.birth, 0);
+        assert!(first.snapshot.is_none(), "{:?}", first.snapshot);
 
         let entries = place.entries();
         assert!(entries.iter().all(|e| e.get_entry_type() == EntryType::EntryConfChange));
@@ -140,7 +142,7 @@ fn an_unsynced_boot_is_there_whole_or_not_at_all() {
         let id = cluster.members().next().expect("three").id;
         log.fail_next_sync();
         let found = Boot::New { id, cluster };
-        assert!(matches!(boot(&mut log, &snapshots, &found), Err(BootError::Log(_))));
+        assert_matches!(boot(&mut log, &snapshots, &found), Err(BootError::Log(_)));
         let mut log = log.crash_keeping(kept);
         let kept = kept == 1;
         assert_eq!(is_initialised(&log).expect("readable"), kept);
@@ -188,7 +190,7 @@ fn a_full_disk_is_told_as_such() {
     let id = cluster.members().next().expect("one").id;
     let found = Boot::New { id, cluster };
     let result: Result<Recovered, _> = boot(&mut log, &MemSnapshots::new(), &found);
-    assert!(matches!(result, Err(BootError::Log(oarlock_logstore::LogError::NoSpace { .. }))));
+    assert_matches!(result, Err(BootError::Log(oarlock_logstore::LogError::NoSpace { .. })));
     assert_eq!(log.state().expect("readable").metadata, "");
     log.set_full(false);
     boot(&mut log, &MemSnapshots::new(), &found).expect("there is room now");

@@ -2,6 +2,7 @@
 
 use std::io::{self, Read, Write};
 
+use assert_matches::assert_matches;
 use oarlock_core::bootstrap::{BootError, found_from_backup};
 use oarlock_core::driver::replay::{ReplayError, replay};
 use oarlock_core::{ApplyError, Committed, NodeError, RestoreError, SnapshotView, StateMachine};
@@ -111,5 +112,5 @@ fn a_replay_refuses_levels_that_it_does_not_read_and_a_log_without_an_owner() {
         assert!(is_level, "{error}");
     }
     let empty = replay(&MemStore::new(), &snapshots, Calls::default(), UncommittedTail::Keep);
-    assert!(matches!(empty, Err(ReplayError::Boot(BootError::NotInitialised))));
+    assert_matches!(empty, Err(ReplayError::Boot(BootError::NotInitialised)));
 }

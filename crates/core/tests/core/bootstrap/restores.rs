@@ -1,5 +1,6 @@
 //! The record of a restore that has begun (O57).
 
+use assert_matches::assert_matches;
 use oarlock_core::StartError;
 use oarlock_core::bootstrap::{
     Boot, Metadata, Standalone, begin_restore, boot, end_restore, found_from_state,
@@ -58,5 +59,5 @@ fn an_unfinished_restore_of_a_lost_snapshot_is_not_trusted() {
 
     let recovered = boot(&mut log, &snapshots, &Boot::Restart).expect("the log is whole");
     assert_eq!(recovered.trusted_index(0).ok(), Some(0), "an empty state replays the log");
-    assert!(matches!(recovered.trusted_index(1), Err(StartError::Restore(_))));
+    assert_matches!(recovered.trusted_index(1), Err(StartError::Restore(_)));
 }

@@ -1,5 +1,6 @@
 //! Forced standalone restart, to the point where the survivor leads alone.
 
+use assert_matches::assert_matches;
 use oarlock_core::bootstrap::{Boot, BootError, Metadata, Standalone, plan_standalone};
 use oarlock_logstore::testing::hard_state;
 use oarlock_logstore::{LogBatch, convert};
@@ -206,7 +207,7 @@ fn a_learner_or_a_removed_member_can_be_the_survivor() {
             });
             place.snapshot(&head_of(&cluster, 4, 1));
             if removed {
-                assert!(matches!(place.boot(&Boot::Restart), Err(BootError::Removed { .. })));
+                assert_matches!(place.boot(&Boot::Restart), Err(BootError::Removed { .. }));
             }
 
             let recovered = place.boot(&Boot::Standalone(KEEP)).expect("it can be rescued");

@@ -1,5 +1,6 @@
 //! Tests of the header's bytes: round trips, fixed encodings, and malformed input.
 
+use assert_matches::assert_matches;
 use oarlock_logstore::testing;
 use proptest::prelude::*;
 
@@ -95,7 +96,7 @@ fn faults_are_told_apart() {
     assert_eq!(decode(b""), Ok(Payload::Empty));
     assert_eq!(decode(b"\x00"), Err(HeaderError::UnknownKind(0)));
     assert_eq!(decode(b"\x05abc"), Err(HeaderError::UnknownKind(5)));
-    assert!(matches!(decode(b"\x03abc"), Err(HeaderError::Levels(_))));
+    assert_matches!(decode(b"\x03abc"), Err(HeaderError::Levels(_)));
     assert!(matches!(decode(b"\x03"), Err(HeaderError::Levels(_))), "level 0 has no such entry");
     let from_member_zero = b"\x01\0\0\0\0\0\0\0\0\x01\x01";
     assert_eq!(decode(from_member_zero), Err(HeaderError::NoOrigin));
@@ -103,7 +104,7 @@ fn faults_are_told_apart() {
     let padded = b"\x01\x01\0\0\0\0\0\0\0\x81\0\x01";
     assert_eq!(decode(padded), Err(HeaderError::Malformed), "one id has one spelling");
     let malformed_update = b"\x02\x01\0\0\0\0\0\0\0\x01\x01\xff";
-    assert!(matches!(decode(malformed_update), Err(HeaderError::Attributes(_))));
+    assert_matches!(decode(malformed_update), Err(HeaderError::Attributes(_)));
     let empty_update = b"\x02\x01\0\0\0\0\0\0\0\x01\x01";
     assert!(
         matches!(decode(empty_update), Err(HeaderError::Attributes(_))),

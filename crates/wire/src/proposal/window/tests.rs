@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use assert_matches::assert_matches;
 use proptest::prelude::*;
 
 use super::*;
@@ -93,7 +94,7 @@ fn inconsistent_bytes_are_refused() {
     ] {
         assert!(matches!(decode(bad.clone()), Err(WindowError::Inconsistent(_))), "{bad:?}");
     }
-    assert!(matches!(Window::decode(b"\xff"), Err(WindowError::Malformed(_))));
+    assert_matches!(Window::decode(b"\xff"), Err(WindowError::Malformed(_)));
 }
 
 /// A model of the window that remembers every id.
