@@ -104,6 +104,7 @@ impl World {
         let list: Vec<(String, [String; 1])> =
             (1..=count).map(|n| (format!("m{n}"), [format!("http://127.0.0.1:{n}")])).collect();
         let founders = Cluster::from_initial(name, &list).expect("a valid list");
+
         let config = Config::new()
             .heartbeat_interval(Duration::from_millis(30))
             .election_ticks(10)
@@ -112,6 +113,7 @@ impl World {
             .max_request_bytes(4 << 10)
             .stop_timeout(Duration::from_secs(3))
             .seed(seed);
+
         let mut world = Self {
             seed,
             network: MemNetwork::new(seed),
@@ -123,6 +125,7 @@ impl World {
             learners: 1 << 20,
             founders,
         };
+
         let ids: Vec<u64> = world.founders.members().map(|member| member.id).collect();
         for &id in &ids {
             let disk = folder.map_or_else(
@@ -135,13 +138,16 @@ impl World {
             let how = if again { Boot::Restart } else { Boot::New { id, cluster } };
             world.boot(id, &how).expect("it boots");
         }
+
         let mut campaigns = Campaigns::new();
         wait_for("a leader", || {
             campaigns.start_if_due(world.handle(ids[0]));
             world.leader()
         });
+
         world.load.start(&ids, seed, prints_acks);
         world.load.wait_for_more();
+
         let leader = wait_for("a leader", || world.leader());
         world.target = match place {
             Place::Alone | Place::Leader => leader,
@@ -195,6 +201,7 @@ impl World {
             Action::Fail => fail::cfg(&point, "1*return->off").expect("an action"),
             Action::Wait => fail::cfg_callback(&point, pause(&hits)).expect("a callback"),
         }
+
         let deadline = Instant::now() + crate::support::PATIENCE;
         let mut failed = None;
         loop {
@@ -213,10 +220,12 @@ impl World {
                 failed = Some(error);
             }
         }
+
         fail::remove(&point);
         if let Some(error) = failed {
             assert!(error.contains("injected by a failpoint") || self.is_dead(), "{error}");
         }
+
         if run.action == Action::Die {
             self.restore_power();
         }
@@ -398,6 +407,7 @@ impl World {
             });
             acknowledged.push(line);
         }
+
         let lines = wait_for("the same state on every member", || {
             let mut states =
                 self.members.values().map(|member| member.journal.lines.lock().clone());
@@ -405,15 +415,18 @@ impl World {
             (first.len() >= acknowledged.len() && states.all(|state| state == first))
                 .then_some(first)
         });
+
         let mut sorted = lines.clone();
         sorted.sort();
         // The last lines are proposed again until they are answered. All others occur at most once.
         let doubled =
             sorted.windows(2).find(|pair| pair[0] == pair[1] && !pair[0].starts_with("at last"));
         assert_eq!(doubled, None, "applied twice");
+
         let lost: Vec<&String> =
             acknowledged.iter().filter(|line| sorted.binary_search(line).is_err()).collect();
         assert!(lost.is_empty(), "acknowledged and lost: {lost:?}; seed {}", self.seed);
+
         for member in self.members.into_values() {
             member.handle.expect("it runs").shutdown();
         }
@@ -441,13 +454,16 @@ impl Load {
                             return;
                         }
                         thread::sleep(Duration::from_millis(3));
+
                         let at = ids[rng.usize(..ids.len())];
                         let Some((handle, dead)) = handles.lock().get(&at).cloned() else {
                             continue;
                         };
+
                         let line = format!("life {process}, client {client}, line {n}");
                         let deadline = Instant::now() + Duration::from_millis(400);
                         let outcome = handle.propose_by(line.clone(), deadline).wait();
+
                         // An answer in the instant of the power cut might not have reached a real client.
                         if outcome.is_ok() && !dead.load(Ordering::SeqCst) {
                             if prints_acks {

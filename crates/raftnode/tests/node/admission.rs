@@ -30,14 +30,17 @@ fn an_older_copy_of_a_directory_always_says_that_it_must_be_replaced() {
             cluster.handle(leader).propose(format!("{n}")).wait().expect("applied");
         }
     };
+
     propose(&cluster, 10);
     cluster.settle(10);
     cluster.stop(away);
     let older = cluster.nodes[&away].store.crash();
     let snapshots = cluster.nodes[&away].snapshots.clone();
+
     cluster.boot(away, older.crash(), snapshots.clone(), &Boot::Restart);
     propose(&cluster, 10);
     cluster.settle(20);
+
     for _ in 0..8 {
         cluster.stop(away);
         cluster.boot(away, older.crash(), snapshots.clone(), &Boot::Restart);
@@ -47,6 +50,7 @@ fn an_older_copy_of_a_directory_always_says_that_it_must_be_replaced() {
         let end = cluster.handle(leader).status().last_index; // it may still have added level upgrades
         assert!(lost.last_index < lost.commit && lost.commit <= end, "{lost:?}");
     }
+
     for by_peer in [true, false] {
         let (here, there) = if by_peer { (away, leader) } else { (leader, away) };
         let refused = wait_for("a refusal that is shown", || {
@@ -60,6 +64,7 @@ fn an_older_copy_of_a_directory_always_says_that_it_must_be_replaced() {
         assert!(refused.reason.contains("remove this member and add it"), "{}", refused.reason);
         assert!(refused.since_ms >= refused.last_ms);
     }
+
     assert_eq!(cluster.leader(), leader, "the others go on");
     propose(&cluster, 1);
 }

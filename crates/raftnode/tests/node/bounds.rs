@@ -78,6 +78,7 @@ fn a_follower_with_too_much_to_sync_lets_messages_go() {
     wait_for("it to follow", || {
         (![0, follower].contains(&cluster.handle(follower).leader())).then_some(())
     });
+
     // A follower that is still being probed would get no further entries once its disk hangs.
     wait_for("the leader to replicate to it", || {
         let leader = cluster.handle(cluster.leader());
@@ -85,6 +86,7 @@ fn a_follower_with_too_much_to_sync_lets_messages_go() {
         let peer = leader.status().peers.into_iter().find(|peer| peer.id == follower)?;
         (peer.state == oarlock_raftnode::PeerState::Replicate).then_some(())
     });
+
     trace.shut(true);
     // On a busy machine leaders may change, so each write goes to the present one.
     let mut written = 0;
@@ -94,6 +96,7 @@ fn a_follower_with_too_much_to_sync_lets_messages_go() {
         (cluster.handle(follower).stats().messages_shed > 0).then_some(())
     });
     wait_for("it to hear nobody", || (cluster.handle(follower).status().leader == 0).then_some(()));
+
     trace.shut(false);
     wait_for("the same lines everywhere", || {
         let lines = cluster.nodes[&follower].lines();
@@ -144,9 +147,11 @@ fn a_node_thread_that_hangs_holds_up_no_call() {
     let id = cluster.leader();
     let (trace, _) = cluster.spy_on(id, false);
     cluster.leader();
+
     trace.shut(true);
     let handle = cluster.handle(id).clone();
     let stuck = handle.propose("stuck");
+
     let ends = |what: &str, as_expected: fn(&NodeHandle<usize>) -> bool| {
         let handle = handle.clone();
         assert!(returns(what, move || as_expected(&handle)), "{what}");
@@ -154,6 +159,7 @@ fn a_node_thread_that_hangs_holds_up_no_call() {
     fn change() -> Change {
         Change::AddLearner(member(JOINER))
     }
+
     ends("propose", |handle| handle.propose("a").wait().is_err());
     ends("change_members", |handle| handle.change_members(change()).wait().is_err());
     ends("joint", |handle| handle.change_members_jointly(vec![change()]).wait().is_err());
@@ -166,6 +172,7 @@ fn a_node_thread_that_hangs_holds_up_no_call() {
     ends("wait_leader", |handle| handle.wait_leader(Duration::from_millis(50)).is_some());
     handle.campaign(); // these wait for nothing
     handle.advance_ticks(1);
+
     ends("shutdown", |handle| matches!(handle.shutdown(), NodeEnd::Stopped));
     assert!(!stuck.wait().expect_err("nobody knows").is_definite());
     trace.shut(false);

@@ -24,17 +24,20 @@ fn a_joiner_has_one_snapshot_written_and_one_line_logged() {
     let leader = cluster.leader();
     let (trace, _spy) = cluster.spy_on(leader, false);
     cluster.lead(leader);
+
     for n in 0..70 {
         cluster.handle(leader).propose(format!("{n}")).wait().expect("applied");
     }
     wait_for("the log to be compacted", || {
         (cluster.handle(leader).status().first_index > 1).then_some(())
     });
+
     let joiner = member(0x7011);
     let before = cluster.handle(leader).stats().snapshots_taken;
     trace.slow(Duration::from_millis(100));
     let added = cluster.handle(leader).change_members(Change::AddLearner(joiner.clone())).wait();
     added.expect("added");
+
     let node = cluster.handle(leader).clone();
     let load = std::thread::spawn(move || {
         for n in 70..100 {
@@ -46,6 +49,7 @@ fn a_joiner_has_one_snapshot_written_and_one_line_logged() {
     load.join().expect("it does not panic");
     trace.slow(Duration::ZERO);
     cluster.settle(100);
+
     let stats = cluster.handle(leader).stats();
     assert_eq!(stats.snapshots_taken - before, 1, "snapshots were written for one joiner");
     assert_eq!((stats.snapshots_sent, stats.snapshots_send_failed), (1, 0));
@@ -62,12 +66,14 @@ fn a_snapshot_that_comes_while_older_entries_are_applied_is_sent_once() {
     let slow = cluster.follower();
     cluster.handle(leader).propose("before").wait().expect("applied");
     cluster.settle(1);
+
     let journal = cluster.nodes[&slow].journal.clone();
     let gate = journal.gate.lock();
     let index = cluster.handle(leader).propose("wait").wait().expect("two of three").index;
     wait_for("the follower to have it to apply", || {
         (cluster.handle(slow).vitals().commit >= index).then_some(())
     });
+
     cluster.handle(slow).pause();
     for n in 0..60 {
         cluster.handle(leader).propose(format!("{n}")).wait().expect("two of three");
@@ -75,6 +81,7 @@ fn a_snapshot_that_comes_while_older_entries_are_applied_is_sent_once() {
     wait_for("the log to be compacted", || {
         (cluster.handle(leader).status().first_index > index + 1).then_some(())
     });
+
     cluster.handle(slow).resume();
     wait_for("the snapshot to be there", || {
         (cluster.nodes[&slow].snapshots.ids().last()?.index > index).then_some(())
@@ -82,6 +89,7 @@ fn a_snapshot_that_comes_while_older_entries_are_applied_is_sent_once() {
     std::thread::sleep(Duration::from_millis(500)); // many heartbeats, each of which could cause another transfer
     drop(gate);
     cluster.settle(62);
+
     let stats = cluster.handle(leader).stats();
     assert_eq!((stats.snapshots_sent, stats.snapshots_send_failed), (1, 0), "sent, and in vain");
     let installed = || Some(cluster.handle(slow).stats().snapshots_installed).filter(|it| *it > 0);

@@ -517,16 +517,19 @@ fn dropping_the_last_handle_stops_the_node() {
 fn a_removed_survivor_can_be_rescued_and_goes_on_alone() {
     use oarlock_raftnode::bootstrap::{Boot, Standalone};
     use oarlock_raftnode::membership::UncommittedTail;
+
     let mut cluster = TestCluster::new(3, config());
     let leader = cluster.leader();
     let survivor = cluster.follower();
     cluster.handle(leader).propose("before").wait().expect("applied");
     cluster.settle(1); // otherwise a peer may report the removal before the survivor has this line
+
     cluster.handle(leader).change_members(Change::Remove(survivor)).wait().expect("removed");
     assert!(matches!(
         cluster.handle(survivor).until_end().wait().expect("it ends"),
         NodeEnd::Removed
     ));
+
     for id in cluster.ids() {
         cluster.stop(id);
     }
@@ -535,6 +538,7 @@ fn a_removed_survivor_can_be_rescued_and_goes_on_alone() {
     cluster.nodes.clear();
     let rescue = Standalone { tail: UncommittedTail::Keep, keep_cluster_id: false, again: false };
     cluster.boot(survivor, store, snapshots, &Boot::Standalone(rescue));
+
     for _ in 0..2 {
         assert_eq!(cluster.leader(), survivor);
         cluster.handle(survivor).propose("after").wait().expect("applied");
@@ -544,6 +548,7 @@ fn a_removed_survivor_can_be_rescued_and_goes_on_alone() {
         cluster.crash(survivor);
         cluster.restart(survivor); // the rescued log still boots
     }
+
     // A joiner reads in the log that the survivor was removed, and only later that it was added again.
     let joiner = member(0x77);
     cluster.leader();
@@ -552,12 +557,14 @@ fn a_removed_survivor_can_be_rescued_and_goes_on_alone() {
     cluster.crash(survivor);
     cluster.restart(survivor); // under the new cluster's id
     cluster.leader();
+
     cluster
         .handle(survivor)
         .change_members(Change::AddVoter(joiner.clone()))
         .wait()
         .expect("added");
     cluster.join(&joiner);
+
     let lines = cluster.settle(3);
     assert_eq!(lines, ["before", "after", "after"]);
     cluster.handle(joiner.id).propose("joined").wait().expect("applied");

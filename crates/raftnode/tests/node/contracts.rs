@@ -172,6 +172,7 @@ fn compaction_waits_for_snapshots_under_way() {
     let leader = cluster.ids().into_iter().find(|id| *id != away).expect("three");
     let (_trace, spy) = cluster.spy_on(leader, true);
     cluster.lead(leader);
+
     cluster.stop(away);
     for n in 0..60 {
         cluster.handle(leader).propose(format!("{n}")).wait().expect("two of three");
@@ -179,6 +180,7 @@ fn compaction_waits_for_snapshots_under_way() {
     wait_for("the log to be compacted", || {
         (cluster.handle(leader).status().first_index > 20).then_some(())
     });
+
     cluster.restart(away);
     let in_transfer = wait_for("a snapshot to be sent", || {
         let kept = !spy.kept.lock().is_empty();
@@ -186,14 +188,17 @@ fn compaction_waits_for_snapshots_under_way() {
         let peer = status.peers.iter().find(|peer| peer.id == away)?;
         (kept && peer.snapshot > 0).then_some(peer.snapshot)
     });
+
     for n in 60..150 {
         cluster.handle(leader).propose(format!("{n}")).wait().expect("two of three");
     }
     wait_for("a later snapshot", || {
         (cluster.handle(leader).status().snapshot_index > in_transfer + 40).then_some(())
     });
+
     let first = cluster.handle(leader).status().first_index;
     assert!(first <= in_transfer + 1, "{in_transfer} is under way, and the log begins at {first}");
+
     spy.let_go();
     cluster.settle(150);
 }

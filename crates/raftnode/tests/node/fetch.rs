@@ -160,21 +160,25 @@ fn heartbeats_and_writes_go_on_while_the_log_is_read() {
 #[test]
 fn a_member_that_starts_with_a_long_log_leads_while_it_is_read() {
     let cold = Cold::default();
+
     // The member needs a snapshot. Otherwise it would have to apply the founding changes before it may campaign.
     let mut cluster = TestCluster::new(3, cold_config().snapshot_count(5));
     let (id, other) = (cluster.ids()[0], cluster.ids()[2]);
     cluster.elect(other);
     write(&cluster, other, 5);
     wait_for("a snapshot", || (cluster.handle(id).status().snapshot_index > 3).then_some(()));
+
     cluster.config = cold_config();
     cluster.stop(id);
     cluster.restart(id);
     write(&cluster, other, LINES);
     let last = cluster.handle(other).vitals().commit;
     wait_for("it to have them", || (cluster.handle(id).vitals().commit >= last).then_some(()));
+
     cold.shut(true);
     restart_cold(&mut cluster, id, &cold);
     cluster.lead(id);
+
     let mut pending = Vec::new();
     assert_keeps_leading(&cluster, id, &cold, || {
         pending.push(cluster.handle(id).propose("meanwhile"));
@@ -183,6 +187,7 @@ fn a_member_that_starts_with_a_long_log_leads_while_it_is_read() {
         let vitals = cluster.handle(id).vitals();
         (vitals.commit >= vitals.applied + (LINES + pending.len()) as u64).then_some(())
     });
+
     cold.shut(false);
     let written = pending.len();
     assert!(pending.into_iter().all(|pending| pending.wait().is_ok()));

@@ -134,6 +134,7 @@ fn what_was_proposed_is_pulled_answered_and_counted_as_applied_when_it_is_done()
     lone.node.campaign();
     let pending = lone.node.propose("one");
     let mut seen = Seen::default();
+
     let applied = loop {
         let mut apply = lone.queue.recv().expect("it runs");
         let before = lone.node.vitals().applied;
@@ -148,9 +149,11 @@ fn what_was_proposed_is_pulled_answered_and_counted_as_applied_when_it_is_done()
         apply.done();
         break command.index;
     };
+
     let answer = pending.wait().expect("applied");
     assert_eq!((answer.output.as_str(), answer.index), ("answered", applied));
     assert!(lone.node.until_applied(applied, PATIENCE).wait().is_ok());
+
     // A read waits for `done` as well.
     let (two, read) = (lone.node.propose("two"), lone.node.read_index());
     wait_for("the read to be answered", || {
@@ -162,6 +165,7 @@ fn what_was_proposed_is_pulled_answered_and_counted_as_applied_when_it_is_done()
     assert!(lone.node.vitals().applied >= read.wait().expect("it leads"));
     assert_eq!(seen.lines, ["two"]);
     assert_eq!(two.wait().expect("applied").output, "two");
+
     // The stop waits for the loop, whose queue ends at once.
     stop_while_pulling(&lone.node, lone.queue, &mut seen);
 }
@@ -379,11 +383,13 @@ impl SnapshotView for Written {
 fn no_snapshot_is_taken_of_a_state_whose_last_apply_was_left() {
     let leave: [fn(Apply<'_, String>); 3] =
         [|apply| drop(apply), |apply| apply.done(), |apply| apply.fail("no room")];
+
     for (how, leave) in leave.into_iter().enumerate() {
         let mut lone = start(config(), disk(), 0);
         lone.node.campaign();
         let mut seen = Seen::default();
         seen.take_to(&mut lone, 2); // the founding entry and the first of the term, so the members are known
+
         let _one = lone.node.propose("one");
         wait_for("the command", || {
             let mut apply = lone.queue.recv_timeout(Duration::from_millis(5))?;
@@ -399,9 +405,11 @@ fn no_snapshot_is_taken_of_a_state_whose_last_apply_was_left() {
                 }
             }
         });
+
         let state = lone.queue.applied();
         let (sender, written) = mpsc::channel();
         lone.queue.snapshot(Box::new(Written(sender)));
+
         if how == 1 {
             // The only step was pulled and reported as done, so the snapshot is taken.
             assert_eq!(written.recv_timeout(PATIENCE), Ok(()), "a snapshot of {state}");
@@ -419,6 +427,7 @@ fn a_loop_that_leaves_its_work_or_fails_ends_the_node() {
     type Expected = fn(&NodeError) -> bool;
     let gone = |error: &NodeError| matches!(error, NodeError::ApplyLoopGone);
     let failed = |error: &NodeError| matches!(error, NodeError::Apply { .. });
+
     #[rustfmt::skip]
     let cases: [(&str, Leave, Expected); 5] = [
         ("drops the queue", |queue| drop(queue), gone),
@@ -441,6 +450,7 @@ fn a_loop_that_leaves_its_work_or_fails_ends_the_node() {
             assert!(queue.recv().is_none());
         }, failed),
     ];
+
     for (name, leave, expected) in cases {
         let Lone { node, queue, .. } = start(config(), disk(), 0);
         leave(queue);
@@ -500,11 +510,13 @@ fn no_read_is_answered_from_a_state_that_is_still_to_be_restored() {
     }
     cluster.handle(leader).propose("written").wait().expect("applied");
     cluster.settle(1);
+
     let id = cluster.follower();
     wait_for("a snapshot of everything", || {
         let status = cluster.handle(id).status();
         (status.snapshot_index == status.applied && status.commit == status.applied).then_some(())
     });
+
     cluster.stop(id);
     let (mut log, snapshots) =
         (cluster.nodes[&id].store.clone(), cluster.nodes[&id].snapshots.clone());
@@ -516,15 +528,18 @@ fn no_read_is_answered_from_a_state_that_is_still_to_be_restored() {
             Ok(transport)
         })
         .expect("it starts");
+
     assert!(node.until_leader(PATIENCE).wait().is_ok());
     let early = node.read_index_by(std::time::Instant::now() + Duration::from_secs(1)).wait();
     assert_eq!(early, Err(ReadError::TimedOut), "the loop has not even begun");
+
     let waits = node.read_index();
     let mut seen = Seen::default();
     let mut apply = queue.recv().expect("how it begins");
     assert!(node.until_applied(1, Duration::ZERO).wait().is_err(), "nothing is in the state");
     assert!(matches!(apply.step(), Some(Step::Snapshot { .. })));
     assert!(!waits.is_ready());
+
     while apply.step().is_some() {}
     apply.done();
     let index = waits.wait().expect("it is restored");

@@ -19,6 +19,7 @@ fn a_network_that_takes_nothing_holds_no_more_than_the_budget() {
     let slow = cluster.follower();
     cluster.handle(leader).propose("first").wait().expect("applied");
     cluster.settle(1);
+
     spy.block(slow);
     for n in 0..200 {
         let line = format!("{n:0entry$}");
@@ -26,15 +27,18 @@ fn a_network_that_takes_nothing_holds_no_more_than_the_budget() {
         let (_, held) = spy.blocked();
         assert!(held <= budget + message, "after {n}: {held} bytes");
     }
+
     let (messages, _) = spy.blocked();
     std::thread::sleep(Duration::from_millis(400)); // 20 heartbeats that are answered
     let (later, held) = spy.blocked();
     assert!(later <= messages + 1, "it goes on asking: {messages} messages, and then {later}");
     assert!((budget - 1024..=budget + message).contains(&held), "{held} bytes");
+
     let status = cluster.handle(leader).status();
     let peer = status.peers.iter().find(|peer| peer.id == slow).expect("a follower");
     assert!(peer.inflight_bytes >= held && peer.inflight > 0, "{peer:?}, {held} bytes");
     assert_eq!((status.stats.inflight_pauses, peer.state), (1, PeerState::Replicate));
+
     spy.unblock();
     cluster.settle(201);
     wait_for("its answers", || {

@@ -159,17 +159,20 @@ fn a_member_gives_up_its_own_snapshot_for_a_newer_one_of_the_leader() {
     founder.node.change_members(Change::AddLearner(member(2))).wait().expect("added");
     let how = Boot::Join { id: 2, cluster: Cluster::clone(&founder.node.cluster()) };
     let learner = Running::start(&network, &how, config().snapshot_bytes(ENTRY as u64));
+
     let closed = learner.machine.gate.lock();
     founder.write();
     wait_for("the learner to begin a snapshot", || {
         (Arc::strong_count(&learner.machine.gate) > 2).then_some(())
     });
+
     learner.node.pause();
     let index = founder.node.propose("missed").wait().expect("applied").index;
     founder.node.compact_log(index, PATIENCE).wait().expect("compacted");
     learner.node.resume();
     wait_for("the restore", || (learner.node.stats().snapshots_installed == 1).then_some(()));
     drop(closed);
+
     // The next snapshot begins only when the first one has ended.
     let index = founder.node.propose("later").wait().expect("applied").index;
     assert!(learner.node.until_applied(index, PATIENCE).wait().is_ok());
@@ -180,6 +183,7 @@ fn a_member_gives_up_its_own_snapshot_for_a_newer_one_of_the_leader() {
         (1, 0),
         "B2: a truncated snapshot is published"
     );
+
     learner.node.shutdown();
     founder.node.shutdown();
 }

@@ -334,12 +334,14 @@ fn a_loop_of_ones_own_sees_the_level_of_each_step() {
         }
         apply.done();
     }
+
     let network = MemNetwork::new(5);
     let (mut store, snapshots) = (MemStore::new(), MemSnapshots::new());
     let cluster = founders(&["a"]);
     let id = cluster.members().next().expect("one").id;
     let recovered = boot(&mut store, &snapshots, &Boot::New { id, cluster }).expect("it boots");
     let transport = Arc::new(network.endpoint(recovered.identity()));
+
     // No time passes by itself, so the test says when the levels rise.
     let config = config().heartbeat_interval(Duration::ZERO);
     let (node, mut queue) =
@@ -350,6 +352,7 @@ fn a_loop_of_ones_own_sees_the_level_of_each_step() {
                 Ok(transport)
             })
             .expect("it starts");
+
     let mut seen = Vec::new();
     let _old = node.propose("old");
     wait_for("the first command", || {
@@ -357,16 +360,19 @@ fn a_loop_of_ones_own_sees_the_level_of_each_step() {
         node.campaign(); // has an effect once the founding entry is applied
         (seen.len() == 1).then_some(())
     });
+
     wait_for("the rise", || {
         node.advance_ticks(1);
         pull(&mut queue, &mut seen);
         (queue.machine_level() == 4).then_some(())
     });
+
     let _new = node.propose("new");
     wait_for("the second command", || {
         pull(&mut queue, &mut seen);
         (seen.len() == 2).then_some(())
     });
+
     assert_eq!(seen, [("old".to_owned(), 0), ("new".to_owned(), 4)]);
     drop(queue);
     let _ = node.shutdown();

@@ -56,6 +56,7 @@ fn what_is_released_is_covered_by_a_synced_mark() {
     let id = cluster.leader();
     let trace = record(&mut cluster, id);
     cluster.leader();
+
     for n in 0..50 {
         cluster.handle(id).propose(format!("{n}")).wait().expect("applied");
     }
@@ -63,6 +64,7 @@ fn what_is_released_is_covered_by_a_synced_mark() {
         trace.events.lock().iter().any(|event| event.starts_with("release")).then_some(())
     });
     cluster.stop(id);
+
     let events = trace.events.lock().clone();
     let mut synced_mark = 0;
     let mut mark = 0;
@@ -79,6 +81,7 @@ fn what_is_released_is_covered_by_a_synced_mark() {
             );
         }
     }
+
     assert!(synced_mark > 0);
     assert_eq!(events.last().map(String::as_str), Some("close"));
     assert_eq!(events.iter().filter(|event| *event == "close").count(), 1);

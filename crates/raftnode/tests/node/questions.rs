@@ -31,6 +31,9 @@ struct Group {
     nodes: BTreeMap<u64, NodeHandle<usize>>,
 }
 
+/// The length of the member's id, with which each answer begins.
+const ID_LEN: usize = size_of::<u64>();
+
 /// Answers with the member's id and the question.
 fn echo(id: u64, question: Question) {
     let Question { data, reply, .. } = question;
@@ -118,7 +121,7 @@ fn the_service_of_the_leader_answers_whoever_asks() {
     let leader = group.ids()[1];
     for asked in early {
         let answer = asked.wait().expect("it waits for a leader");
-        assert_eq!(answer[8..], b"early"[..]);
+        assert_eq!(answer[ID_LEN..], b"early"[..]);
     }
     group.elect(leader);
     for (id, node) in &group.nodes {
@@ -148,7 +151,7 @@ fn questions_travel_over_tcp() {
     let question = vec![7; 1 << 20];
     for node in &nodes {
         let answer = node.ask_leader(question.clone()).wait().expect("it is answered");
-        assert_eq!(answer[8..], question);
+        assert_eq!(answer[ID_LEN..], question);
     }
 }
 
@@ -167,7 +170,7 @@ fn a_question_that_the_leader_does_not_answer_goes_to_the_next() {
         (group.leads(next) || group.leads(asker)).then_some(())
     });
     let answer = asked.wait().expect("the next leader answers");
-    assert_ne!(answer[..8], first.to_be_bytes());
+    assert_ne!(answer[..ID_LEN], first.to_be_bytes());
 }
 
 /// The answer takes longer than the pause after which a question is sent again.

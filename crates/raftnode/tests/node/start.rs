@@ -229,6 +229,7 @@ fn requests_that_no_frame_can_carry_are_refused_at_the_start() {
             },
         )
     };
+
     let fitting = config().max_request_bytes(1000 << 10).max_size_per_msg(1000 << 10);
     for config in
         [fitting.clone().max_request_bytes(1 << 20), fitting.clone().max_size_per_msg(1 << 20)]
@@ -243,6 +244,7 @@ fn requests_that_no_frame_can_carry_are_refused_at_the_start() {
             "{refused:?}"
         );
     }
+
     start(fitting).expect("it fits").shutdown();
 }
 

@@ -113,10 +113,12 @@ impl VirtualMember {
             jobs: Mutex::default(),
             outbox: Mutex::default(),
         });
+
         let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
         let first = Boot::New { id, cluster: founders(3) };
         let recovered = boot(&mut log, &snapshots, &first).expect("it boots");
         let identity = recovered.identity();
+
         let mut handler = None;
         let (asked, questions) = mpsc::channel();
         let (node, hosted) =
@@ -131,6 +133,7 @@ impl VirtualMember {
                     },
                 )
                 .expect("it starts");
+
         Self {
             node,
             disk_hangs: Cell::new(false),

@@ -64,7 +64,9 @@ fn entry<S: Service>(command: &S::Command) -> Bytes {
 #[test]
 fn a_command_keeps_its_bytes() {
     let bytes = entry::<Program<Old, 3, 2>>(&Old::Set { key: 7 });
-    assert_eq!(&bytes[..], b"\x01\x02\0\0\0\x03\0\0\0\x81\xa3Set\x81\xa3key\x07");
+    let header = &b"\x01\x02\0\0\0\x03\0\0\0"[..]; // format 1, needs version 2, written by version 3
+    let set_key_7 = b"\x81\xa3Set\x81\xa3key\x07";
+    assert_eq!(&bytes[..], [header, set_key_7].concat());
 }
 
 #[test]
@@ -141,8 +143,9 @@ fn bytes_that_are_cut_extended_or_nested_too_deeply_are_refused() {
         N(#[expect(dead_code)] Box<Self>),
         L,
     }
-    let nested =
-        |depth| decode_answer::<Expression>(&[&b"\x81\xa1N".repeat(depth)[..], b"\xa1L"].concat());
+    let node = b"\x81\xa1N";
+    let leaf = b"\xa1L";
+    let nested = |depth| decode_answer::<Expression>(&[&node.repeat(depth)[..], leaf].concat());
     nested(MAX_DEPTH - 1).expect("it is within the limit");
     nested(100_000).expect_err("V3: it would overflow the stack");
 }
@@ -150,7 +153,9 @@ fn bytes_that_are_cut_extended_or_nested_too_deeply_are_refused() {
 #[test]
 fn migrations_and_migrated_snapshots_keep_their_bytes() {
     type S = Program<Old, 3, 0>;
-    assert_eq!(&encode_migration::<S>(2)[..], b"\x02\x02\0\0\0\x03\0\0\0");
+    let migration_to_2 = b"\x02\x02\0\0\0\x03\0\0\0"; // format 2, needs version 2, written by version 3
+    assert_eq!(&encode_migration::<S>(2)[..], migration_to_2);
+
     let snapshot = |migrated| {
         let mut spool = io::Cursor::new(Vec::new());
         write_state(&S::default(), None, Form { needed: 3, migrated, may_nest: true }, &mut spool)
@@ -160,8 +165,12 @@ fn migrations_and_migrated_snapshots_keep_their_bytes() {
         assert_eq!(decode_state::<S>(&bytes).expect("it decodes").1, migrated);
         bytes
     };
-    assert_eq!(snapshot(0), b"\x01\x03\0\0\0\x03\0\0\0\x90");
-    assert_eq!(snapshot(2), b"\x02\x03\0\0\0\x03\0\0\0\x02\0\0\0\x90");
+    let plain_header = &b"\x01\x03\0\0\0\x03\0\0\0"[..];
+    let migrated_header = &b"\x02\x03\0\0\0\x03\0\0\0"[..];
+    let last_migration = b"\x02\0\0\0";
+    let empty_state = b"\x90";
+    assert_eq!(snapshot(0), [plain_header, empty_state].concat());
+    assert_eq!(snapshot(2), [migrated_header, last_migration, empty_state].concat());
 }
 
 fn refusal<T: Serialize + DeserializeOwned>(value: &T) -> String {
@@ -193,6 +202,7 @@ fn a_value_that_would_change_is_refused_with_its_path_and_without_its_keys() {
         },
         Set(u8, Vec<Number>),
     }
+
     let patch = |holder| Patch { name: Some("front".into()), holder };
     let patches = [("a".into(), patch(None)), ("secret".into(), patch(Some(None)))].into();
     assert!(
@@ -203,6 +213,7 @@ fn a_value_that_would_change_is_refused_with_its_path_and_without_its_keys() {
         refusal(&Command::Flat { patch: patch(Some(None)) })
             .starts_with("the field `Flat.holder` ")
     );
+
     let numbers = vec![Number::Float(1.0), Number::Whole(1)];
     assert!(refusal(&Command::Set(1, numbers)).starts_with("the field `Set.*.*` "));
     assert!(refusal(&Some(())).starts_with("it comes back"));
@@ -248,6 +259,7 @@ fn a_fingerprint_ignores_the_order_of_hashes_and_keeps_its_value() {
         queue: Option<std::collections::VecDeque<u32>>,
         rest: Rest,
     }
+
     let state = |[list, queue, vec]: [[u32; 2]; 3]| {
         let state = State {
             map: (0..50).map(|key| (key, (0..key).collect())).collect(),
@@ -258,6 +270,7 @@ fn a_fingerprint_ignores_the_order_of_hashes_and_keeps_its_value() {
         };
         fingerprint(&state).expect("it is shallow")
     };
+
     let (up, down) = ([1, 2], [2, 1]);
     for _ in 0..10 {
         assert_eq!(
@@ -266,9 +279,11 @@ fn a_fingerprint_ignores_the_order_of_hashes_and_keeps_its_value() {
             "V10: members of all releases compare this number"
         );
     }
+
     for lists in [[down, up, up], [up, down, up], [up, up, down]] {
         assert_ne!(state(lists), state([up; 3]), "{lists:?}");
     }
+
     let swapped =
         [[(1, 2), (3, 4)], [(1, 4), (3, 2)]].map(|it| fingerprint(&HashMap::from(it)).ok());
     assert_ne!(swapped[0], swapped[1]);
@@ -321,6 +336,7 @@ fn a_dropped_field_is_told_from_an_alias_and_from_one_without_a_value() {
             user: User,
         },
     }
+
     let dropped = |name: &str| (Some(name.to_owned()), false);
     let (nothing, alias) = ((None, false), (None, true));
     for (json, removed, expected) in [
@@ -335,6 +351,7 @@ fn a_dropped_field_is_told_from_an_alias_and_from_one_without_a_value() {
         (r#"{"kind":"Joined","old":{"a":1},"older":0}"#, &["old"], &dropped("older")),
     ] {
         assert_eq!(&findings::<Event>(json, removed), expected, "V8: {json}");
+
         let many = (0..300).map(|n| format!(r#""key {n}":{{"kind":"Joined","name":"{n}"}},"#));
         let many = format!(r#"{{{}"last":{json}}}"#, many.collect::<String>());
         assert_eq!(
@@ -393,7 +410,8 @@ fn a_field_of_the_same_version_is_missed_whatever_the_length_of_its_new_name() {
     }
     let read = |name: &str| {
         let stock = BTreeMap::from_iter((0..50_u8).map(|it| (it, it)));
-        let mut bytes = [&header::<Program<Old, 0, 0>>(PLAIN, 0)[..], b"\x82"].concat();
+        let map_of_two = b"\x82";
+        let mut bytes = [&header::<Program<Old, 0, 0>>(PLAIN, 0)[..], map_of_two].concat();
         bytes = encode(encode(bytes, &name).expect("a text"), &7).expect("a number");
         bytes = encode(encode(bytes, &"stock").expect("a text"), &stock).expect("a map");
         decode_command::<Program<Renamed, 0, 0>>(&bytes)
@@ -453,11 +471,13 @@ fn nested_options_keep_their_bytes_and_wait_for_their_level() {
         written.expect("no disk").map(|()| spool.into_inner())
     };
     assert!(matches!(write(0, false), Err(CodecError::Nested)), "V4");
-    for (migrated, header) in
-        [(0, &b"\x03\0\0\0\0\0\0\0\0"[..]), (2, b"\x04\0\0\0\0\0\0\0\0\x02\0\0\0")]
-    {
+
+    let nested_header = &b"\x03\0\0\0\0\0\0\0\0"[..];
+    let nested_and_migrated_header = b"\x04\0\0\0\0\0\0\0\0\x02\0\0\0";
+    let encoded_job = b"\x93\xd4S\x01\xd4S\x02\xc0";
+    for (migrated, header) in [(0, nested_header), (2, nested_and_migrated_header)] {
         let bytes = write(migrated, true).expect("V4: it comes back");
-        assert_eq!(bytes, [header, b"\x93\xd4S\x01\xd4S\x02\xc0"].concat());
+        assert_eq!(bytes, [header, encoded_job].concat());
         let (stored, read) = decode_state::<Job>(&bytes).expect("it decodes");
         assert_eq!((&stored.value, read), (&job, migrated));
         for len in 0..bytes.len() {

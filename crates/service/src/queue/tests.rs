@@ -112,12 +112,14 @@ fn a_command_takes_effect_once_if_answered_and_never_if_refused() {
                 }
             }
         }
+
         world.queue.end(&NodeEnd::Stopped);
         world.deliver();
         assert!(world.queue.is_empty(), "seed {seed}");
         for attempt in delayed.iter().chain(in_flight.iter().map(|(_, attempt)| attempt)) {
             world.apply(attempt);
         }
+
         let journal = world.journal();
         for (command, call) in (0..).zip(calls) {
             let times = journal.iter().filter(|applied| **applied == command).count();
@@ -136,6 +138,7 @@ fn a_command_takes_effect_once_if_answered_and_never_if_refused() {
             }
         }
     }
+
     assert!([answered, refused, late, forgotten].iter().all(|count| *count > 100));
 }
 

@@ -65,6 +65,7 @@ fn a_member_that_is_killed_in_its_first_start_or_its_join_starts_again() {
             if begin == Begin::Join {
                 cluster.ask(0, &format!("invite {site}"));
             }
+
             // Each start lives longer, so kills fall before, into and after its writes, on a machine of any speed.
             let (mut life, mut complete) = (Duration::from_micros(cluster.rng.u64(200..400)), 0);
             while complete < 2 {
@@ -76,9 +77,11 @@ fn a_member_that_is_killed_in_its_first_start_or_its_join_starts_again() {
             }
             cluster.start(site, 0, begin);
         }
+
         cluster.progress(&ALL);
         cluster.check();
     }
+
     cluster.summarize(rounds(4));
 }
 

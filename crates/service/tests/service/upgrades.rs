@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::support::{BOUND, Sites, fails, started, until};
 
+/// The entry of a migration: format 2, the version that it needs, and the version of its writer.
+const MIGRATION_TO_VERSION_1: &[u8] = b"\x02\x01\0\0\0\x01\0\0\0";
+
 /// A service whose commands set the field `$field`.
 macro_rules! contact {
     ($name:ident, $version:literal, $(#[$attribute:meta])* $field:ident, $removed:expr) => {
@@ -232,6 +235,7 @@ fn a_migration_runs_once_on_each_member_and_before_the_commands_of_its_version()
     let sites = Sites::new(3);
     let mut old = sites.found::<Contact>(3);
     old[0].propose("first".into()).wait().expect("it is applied");
+
     let mut upgrade = |site: usize| {
         drop(old.pop());
         started(sites.at::<Migrated>(site).found(&sites.urls))
@@ -239,18 +243,22 @@ fn a_migration_runs_once_on_each_member_and_before_the_commands_of_its_version()
     let (c, b) = (upgrade(2), upgrade(1));
     c.propose("during".into()).wait().expect("an old command");
     assert_eq!(state(&b), Migrated { mail: Some("during".into()), ..Migrated::default() });
+
     let waiting = b.propose("new".into());
     let nodes = [upgrade(0), b, c];
     waiting.wait().expect("it follows the migration");
+
     let expected =
         Migrated { mail: None, addresses: vec!["during".into(), "new".into()], migrations: 1 };
     for node in &nodes {
         assert_eq!(state(node), expected, "V9");
         until("a snapshot", || (node.handle().status().snapshot_index > 0).then_some(()));
     }
+
     // As a second leader may propose it.
-    nodes[0].handle().propose(&b"\x02\x01\0\0\0\x01\0\0\0"[..]).wait().expect("it is applied");
+    nodes[0].handle().propose(MIGRATION_TO_VERSION_1).wait().expect("it is applied");
     assert_eq!(state(&nodes[0]), expected, "V9: it has run twice");
+
     for node in &nodes {
         _ = (state(node), node.handle().snapshot_now(BOUND).wait());
     }
@@ -283,7 +291,7 @@ fn a_member_that_lacks_a_migration_in_its_log_ends_and_says_so() {
     let sites = Sites::new(1);
     let node = alone::<Renamed>(&sites).expect("it starts");
     node.propose("ann".into()).wait().expect("it is applied");
-    drop(node.handle().propose(&b"\x02\x01\0\0\0\x01\0\0\0"[..]));
+    drop(node.handle().propose(MIGRATION_TO_VERSION_1));
     let error = fails(node.until_end().wait(), "which `Service::MIGRATIONS` lacks");
     assert!(matches!(error, Error::Ended(NodeEnd::Failed(_))));
 }

@@ -545,12 +545,14 @@ mod tests {
             }
             cluster
         };
+
         let join =
             Boot::Join { id: 7, cluster: cluster(&[(1, "http://new:1"), (7, "http://own:1")]) };
         let recovered = boot(&mut MemStore::new(), &MemSnapshots::new(), &join).expect("it boots");
         let transport = MemNetwork::new(1).endpoint(Identity::new(7, 1));
         let mut known = TransportPeers::default();
         known.begin_replay(&transport, &recovered);
+
         let mut dialled = |members: &[(u64, &str)], sender, applied, commit| {
             let mut vitals = Vitals::default();
             (vitals.applied, vitals.commit) = (applied, commit);
@@ -559,11 +561,13 @@ mod tests {
             known.track_replay(7, &transport, &cluster(members), &vitals);
             known.peers.values().flatten().cloned().collect::<Vec<_>>()
         };
+
         let early = [(1, "http://old:1"), (2, "http://other:1"), (3, "http://removed:1")];
         assert_eq!(dialled(&early, 0, 2, 2), ["http://new:1"], "M8: it knows no leader");
         assert_eq!(dialled(&early, 1, 2, 2), ["http://new:1"], "M8");
         assert_eq!(dialled(&early, 2, 2, 3), ["http://new:1"], "M8");
         assert_eq!(dialled(&early, 2, 3, 3), ["http://new:1", "http://other:1"]);
+
         let late = [(1, "http://later:1"), (7, "http://own:1")];
         assert_eq!(dialled(&late, 1, 4, 4)[0], "http://new:1", "M8: the leader has committed more");
         assert_eq!(dialled(&late, 1, 4, 6)[0], "http://new:1", "M8");
@@ -597,9 +601,12 @@ mod tests {
             info.hello = hello.into();
             handler.admit(&info)
         };
-        let refused = greet(b"\xa0\x01\x04").expect_err("L12").to_string();
+        let four_learners = b"\xa0\x01\x04";
+        let one_learner = b"\xa0\x01\x01";
+
+        let refused = greet(four_learners).expect_err("L12").to_string();
         assert!(refused.contains("max_learners is 4 on the refused member, and 1"), "{refused}");
-        greet(b"\xa0\x01\x01").expect("the same limit");
+        greet(one_learner).expect("the same limit");
         greet(b"").expect("an earlier release names none");
         assert_eq!(HelloExtension::of(handler.hello(peer)).expect("a hello").max_learners, Some(1));
     }

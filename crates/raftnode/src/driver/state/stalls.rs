@@ -105,6 +105,7 @@ mod tests {
                     told.send(Instant::now()).expect("somebody listens");
                 }
             });
+
             for _ in 0..2 {
                 let began = Instant::now();
                 write.begins();
@@ -113,14 +114,17 @@ mod tests {
                 let has_stalled = began.elapsed() > TIMEOUT;
                 let is_reported = stalls.recv_timeout(2 * TIMEOUT).is_ok();
                 assert!(!is_reported || has_stalled, "nothing is written");
+
                 let began = Instant::now();
                 write.begins();
                 let told = stalls.recv_timeout(100 * TIMEOUT).expect("it takes too long");
                 assert!(told - began > TIMEOUT && write.is_stalled());
                 assert!(stalls.recv_timeout(2 * TIMEOUT).is_err(), "this is known");
+
                 write.ended();
                 assert!(!write.is_stalled());
             }
+
             write.stop_watching();
             write.begins();
             assert_eq!(stalls.recv_timeout(100 * TIMEOUT), Err(RecvTimeoutError::Disconnected));

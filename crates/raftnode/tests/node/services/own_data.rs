@@ -104,6 +104,7 @@ fn data_older_than_its_head_is_refused_with_both_indexes() {
     host.node().snapshot_now(PATIENCE).wait().expect("taken");
     let head = host.node().status().snapshot_index;
     host.cut_power();
+
     for rows in [old_copy, Rows::default()] {
         let expected = (rows.applied, head);
         let rescue =
@@ -117,6 +118,7 @@ fn data_older_than_its_head_is_refused_with_both_indexes() {
             matches!(rescued, Err(BootError::OwnData(_))),
             "old data was not refused as such: {rescued:?}"
         );
+
         *host.disk.flushed.lock() = rows;
         match service.start(&mut host, &Boot::Restart) {
             Err(StartError::StateMachineBehind { applied, snapshot }) => {

@@ -24,6 +24,7 @@ fn restores_needed(config: Config) -> usize {
         .compact_log(founder.write(WRITES_BEFORE_JOIN), PATIENCE)
         .wait()
         .expect("compacted");
+
     service.config = service.config.max_apply_backlog(1); // so the member takes no entries while it restores
     let disk = Arc::<Disk>::default();
     let restore = disk.restores.lock.lock();
@@ -32,6 +33,7 @@ fn restores_needed(config: Config) -> usize {
     wait_for("the end of the transfer", || {
         (founder.node().stats().snapshots_sent > 0).then_some(())
     });
+
     let first = founder.write(SNAPSHOT_COUNT);
     wait_for("the member to fill up", || (joiner.node().status().apply_backlog > 0).then_some(()));
     founder.write(WRITES_DURING_RESTORE - SNAPSHOT_COUNT);
@@ -39,6 +41,7 @@ fn restores_needed(config: Config) -> usize {
     let voters = founder.node().cluster().voters().count();
     joiner.node().reconfigure(joiner.node().config().max_apply_backlog(1 << 20)).expect("allowed");
     drop(restore);
+
     assert_eq!(voters, 1, "promoted while it restores");
     joiner.wait_for_count((WRITES_BEFORE_JOIN + WRITES_DURING_RESTORE) as u64);
     wait_for("the kept log to be freed", || {

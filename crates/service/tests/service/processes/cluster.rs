@@ -230,6 +230,7 @@ impl Cluster {
                 "member {site} has ended"
             );
         };
+
         let (kind, rest) = line.split_once(' ').unwrap_or((&line, ""));
         match kind {
             "starting" => member.is_starting = true,

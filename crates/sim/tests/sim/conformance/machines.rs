@@ -122,6 +122,7 @@ impl StateMachine for Machine {
         if self.bug == Some(Bug::ClearsFirst) {
             *self.content.lock() = Content::default();
         }
+
         let mut text = String::new();
         match self.bug {
             Some(Bug::ReadsOnce) => {
@@ -141,6 +142,7 @@ impl StateMachine for Machine {
             Some(Bug::IgnoresReadErrors) => drop(from.read_to_string(&mut text)),
             _ => drop(from.read_to_string(&mut text)?),
         }
+
         let mut lines = text.lines();
         let mut restored = Content::default();
         if let Some((_, hidden)) = lines.next().and_then(|first| first.split_once(' ')) {
@@ -152,6 +154,7 @@ impl StateMachine for Machine {
             let (key, value) = line.split_once(' ').ok_or("no value")?;
             restored.shown.insert(key.parse()?, value.parse()?);
         }
+
         let mut content = self.content.lock();
         if self.bug == Some(Bug::Merges) {
             content.shown.append(&mut restored.shown);

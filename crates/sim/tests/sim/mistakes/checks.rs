@@ -52,6 +52,7 @@ impl World {
         if node.core.is_removed() {
             return self.give_way(at, Unwelcome::Removed { id: node.id }, self.label(at));
         }
+
         let mut answers = self.answers(at, node.id, &known_members(node));
         let checked = running_member(node).check(&answers).and_then(|objectors| {
             answers.retain(|peer, known| !objectors.contains(peer) && !known.is_removed(node.id));
@@ -63,6 +64,7 @@ impl World {
             }
             check_welcome(Place::new(node.core.cluster().id(), node.id, &[url(at)]), &answers)
         });
+
         let (own, is_settled) =
             (self.machines[at].directory.expect("it runs"), node.core.history().is_settled);
         let is_rescuer = |peer: &&Member| {
@@ -80,6 +82,7 @@ impl World {
         rescuers.retain(is_rescuer);
         let has_proof =
             rescuers.iter().any(|peer| self.proves_rescue(self.homes[&peer.id], own.history));
+
         match checked {
             Err(Unwelcome::Verdict { verdict, .. }) => {
                 assert!(
@@ -154,6 +157,7 @@ impl World {
             id == own.id || self.at_home(at, Directory { id, ..own }).is_some()
         });
         let is_rejected = history.was_removed(own.id) || self.homes[&own.id] != at;
+
         // Until a repeated founding has its history id, a survivor can still refuse its founders (M13).
         let objects = |to| {
             self.label(to) != self.label(at)
@@ -167,11 +171,13 @@ impl World {
             && !history.has_id(own.id)
             && history.origin != Origin::Rescued
             && (0..MACHINES).any(objects);
+
         self.trace(at, format_args!("ends with {:?}: {reason}", node.core.history()));
         assert!(
             !has_majority || is_rejected || is_refused_late,
             "an outsider ends machine {at}, which has a majority (M14): {reason}"
         );
+
         self.note(at, "gives way");
         if !has_majority {
             self.forget_rival(at);
@@ -204,6 +210,7 @@ impl World {
             .filter(|it| !is_replaying(it) && it.core.cluster().members().len() == 1)?;
         let theirs = self.machines[dialler].directory?;
         let voters: Vec<_> = self.at_home(at, theirs)?.core.cluster().voters().collect();
+
         if running_member(node).check_duplicate(&self.answers(at, node.id, &voters)).is_ok() {
             let is_outvoted = is_majority(&voters, |id| {
                 let voter = self.at_home(at, Directory { id, ..theirs });
@@ -218,10 +225,12 @@ impl World {
             assert!(!is_duplicate, "machine {at} goes on beside its real cluster (M9)");
             return None;
         }
+
         assert!(
             self.history(at).is_sole_founder(node.core.applied()),
             "machine {at} is no duplicate (M14)"
         );
+
         self.bar(at, self.machines[at].directory?);
         self.machines[at].volume.mark_duplicate();
         self.note(at, "ends as a duplicate");
@@ -240,6 +249,7 @@ impl World {
         if self.histories[history].outputs.acknowledged.is_empty() {
             return;
         }
+
         self.reassemble(history);
         let mut written = Vec::new();
         let has_recovered = (0..RECOVERY_ROUNDS).any(|round| {
@@ -262,6 +272,7 @@ impl World {
             members.all(|id| own.cluster.node(id).is_some_and(is_current))
         });
         assert!(has_recovered, "history {history} does not recover");
+
         let own @ History { cluster, outputs, .. } = &self.histories[history];
         for node in own.members().into_iter().filter_map(|id| cluster.node(id)) {
             let words = &node.machine.state.words;
@@ -288,10 +299,12 @@ impl World {
             }
             self.shelf.extend(self.barred.remove_entry(&directory));
         }
+
         let keeps_others = history == 0 && !self.histories[history].is_sole_founder(u64::MAX);
         let strangers: Vec<_> =
             (1..self.histories.len()).filter(|it| keeps_others && !self.descends(*it, 0)).collect();
         let members = self.histories[history].members();
+
         for at in 0..MACHINES {
             let own = self
                 .directories

@@ -44,6 +44,7 @@ impl World {
                 node.process.has_written = false;
             }
         }
+
         let (begun, mut next_write) = (self.round, [0; MACHINES]);
         loop {
             let mut waiting = self.switched_on();
@@ -54,6 +55,7 @@ impl World {
                 break;
             }
             assert!(rounds < STEP_ROUNDS, "machine {due:?} has a majority, and cannot write (O22)");
+
             for at in waiting {
                 if self.round >= next_write[at] && self.leader_of(at).is_some() {
                     next_write[at] = self.round + REQUEST_ROUNDS;
@@ -65,6 +67,7 @@ impl World {
                 self.compare_reads(); // a member that cannot write may still read
             }
         }
+
         let mut serving = self.compare_reads();
         serving.retain(|at| self.has_written(*at));
         self.check_restored(&serving);
@@ -135,6 +138,7 @@ impl World {
                 "the sole voter on machine {at} serves although a later member dials it (M20)"
             );
         }
+
         let acknowledged: Vec<_> =
             self.histories.iter().map(|history| history.outputs.acknowledged.clone()).collect();
         let mut reads = Vec::new();
@@ -146,8 +150,10 @@ impl World {
                 self.read(at, served);
             }
         }
+
         self.wait(3 * REQUEST_ROUNDS, |_| reads.iter().all(|read| read.1.borrow().is_some()));
         reads.retain(|(at, served, ..)| served.borrow().is_some() && self.node(*at).is_some());
+
         for (at, _, greeted, _) in &reads {
             let answer = self.node(*at).expect("it runs").machine.state.words.clone();
             for (other, .., known) in &reads {
@@ -157,6 +163,7 @@ impl World {
                     "machines {at} and {other} answer reads, and disagree (M20): {answer:?}, {known:?}"
                 );
             }
+
             let history = self.label(*at).expect("it runs");
             let lost = &acknowledged[history] - &BTreeSet::from_iter(answer);
             if !lost.is_empty() {
@@ -164,6 +171,7 @@ impl World {
                 self.excuse(*at, Limit::RevertedMajority);
             }
         }
+
         reads.into_iter().map(|(at, ..)| at).collect()
     }
 

@@ -90,16 +90,19 @@ impl World {
             attempt.dialled_by = history;
             attempt.evidence.diallers.extend(listens.then_some(from));
         }
+
         let dialler = &self.node(from)?.process.admission.identity;
         if listens {
             let Node { process, core, gate, .. } = self.node(from)?;
             let hello = process.admission.introduce(core, gate, peer).expect("a hello");
             self.machines[to].sockets.dial(&hello, peer);
         }
+
         let identity = &self.node(to)?.process.admission.identity;
         if identity.check_dialler(dialler.cluster, dialler.id, peer).is_err() {
             return self.check_outgrown(to, from);
         }
+
         match self.greet(from, to)? {
             Ok(()) if self.greet(to, from)?.is_ok() => {
                 if self.unite_founders(from, to) {
@@ -118,6 +121,7 @@ impl World {
             }
             _ => {}
         }
+
         self.check_duplicate(to, from)
     }
 
@@ -129,6 +133,7 @@ impl World {
             .admission
             .introduce(&sender.core, &sender.gate, receiver.id)
             .expect("a hello");
+
         let is_outdated = !sender.gate.own().covers(receiver.core.rises().in_log());
         let is_removed = self.history(to).was_removed(sender.id);
         // An id that is published behind its member's removal has no effect, even if a rescue undoes the removal.
@@ -139,15 +144,18 @@ impl World {
                 || !self.history(to).knows(receiver.id, sender.id),
             "machine {to} does not check the directory id that its disk has for {from} (M1)"
         );
+
         let was_in_quarantine = receiver.is_in_quarantine();
         if is_replaying(receiver) {
             self.note(to, "is greeted during its replay");
         }
+
         let Node { process, core, gate, .. } = self.node_mut(to)?;
         let verdict =
             process.admission.admit(core, gate, &hello, process.links.contains_key(&hello.id));
         process.greeted.insert(from);
         process.peers.extend(verdict.is_ok().then_some(hello.id));
+
         if self.label(from) != self.label(to)
             && !was_in_quarantine
             && self.node(to)?.is_in_quarantine()
@@ -157,6 +165,7 @@ impl World {
             self.end(to, &"a leader remembers entries of another directory");
             return None;
         }
+
         if let Err(refusal) = &verdict {
             self.trace(to, format_args!("refuses machine {from}: {refusal}"));
             if self.label(from) == self.label(to) {

@@ -27,6 +27,7 @@ impl World {
 
     pub(super) fn operate(&mut self) {
         let at = self.any_machine();
+
         match self.random.below(200) {
             0..20 => _ = self.change_members(at),
             20..26 => {

@@ -68,6 +68,7 @@ impl World {
             assert!(!has_joined, "machine {at} has data, and is told that it has none (M21)");
             return self.note(at, "has nothing to rescue");
         }
+
         // These refusals are about the directory, and an ordinary start would get them too.
         if matches!(
             error,
@@ -79,14 +80,17 @@ impl World {
         ) {
             return;
         }
+
         if let SetupError::RestoredBesideOther { .. } = error {
             self.machines[at].last_order.get_or_insert(Outcome::Refused);
             return; // it may go on waiting without the order
         }
+
         if let SetupError::CopyAfterRescue { .. } = error {
             assert!(self.is_misplaced(at), "machine {at} is taken for a copy (M18): {error}");
             return self.note(at, "is refused as the copy of a rescued member");
         }
+
         assert!(
             order.asks,
             "machine {at} is refused by a check that was to be skipped (M18): {error}"
@@ -98,6 +102,7 @@ impl World {
             );
             self.note(at, "is refused again as a copy");
         }
+
         self.machines[at].last_order.get_or_insert(Outcome::Refused);
     }
 

@@ -59,6 +59,7 @@ impl World {
         for machine in &mut self.machines {
             machine.starts_at = OFF;
         }
+
         let all: Vec<_> = (0..count).collect();
         let founders = match past {
             Past::Grown => vec![0],
@@ -69,6 +70,7 @@ impl World {
         self.wait(10, |_| false); // each member publishes the id of its directory
         self.settle();
         self.copy(Age::Old);
+
         match past {
             Past::New => self.restart_all(&all),
             Past::Grown => {}
@@ -99,12 +101,14 @@ impl World {
                 self.bring_back(1, 0, None);
             }
         }
+
         if matches!(past, Past::Grown | Past::Rescued) {
             for at in 1..count {
                 self.bring_back(0, at, None);
             }
         }
         self.settle();
+
         // With self-repair, joiners are started like founders, with the present list.
         let call = match self.is_repairing {
             true => {
@@ -117,6 +121,7 @@ impl World {
                 machine.call = call.clone();
             }
         }
+
         self.settle();
         self.copy(Age::Recent);
         self.restart_all(&all);

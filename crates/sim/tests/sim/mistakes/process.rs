@@ -95,11 +95,13 @@ impl harness::Process for Process {
                     cx.env.acknowledged.insert(word);
                 }
             }
+
             Activity::ReadServed { token, .. } => {
                 if let Some(slot) = node.process.reads.remove(&token) {
                     slot.replace(Some(()));
                 }
             }
+
             Activity::Event(Event::Members { id, result }) => {
                 if let Some(slot) = node.process.changes.remove(&id) {
                     slot.replace(Some(result.map_err(|error| error.to_string())));
@@ -110,6 +112,7 @@ impl harness::Process for Process {
                     slot.replace(Some(Err(error.to_string())));
                 }
             }
+
             Activity::Event(Event::MembersChanged) => cx.env.removed.extend(node.core.gone()),
             Activity::Event(Event::SnapshotWanted(_)) => {
                 node.jobs.push_back(Job::Notice(SnapshotNotice::Wanted));

@@ -204,6 +204,7 @@ impl World {
             let intent = Intent::new(Goal::Rescue(orders::unchecked()), "", &[], Levels::ALL);
             return Intent { rescue_guard: RescueGuard::Ignore, ..intent };
         }
+
         let address = self.address(at);
         let listed: Vec<_> = self.contacts(at).into_iter().chain([address]).map(url).collect();
         let reads = if self.machines[at].is_capped { CAP } else { supported_levels(0) };
@@ -211,11 +212,13 @@ impl World {
         if let Some(plan) = self.plan(at) {
             (intent.token, intent.founding_levels) = (plan.token.into(), plan.levels);
         }
+
         let skips_delay =
             listed.len() == 1 && !matches!(intent.goal, Goal::Rescue(_)) && self.random.coin();
         intent.founding_delay =
             if skips_delay || address == LOCALHOST { Duration::ZERO } else { FOUNDING_DELAY };
         intent.timeout = Some(START_TIMEOUT);
+
         intent.repairs = matches!(intent.goal, Goal::Enter { .. });
         if self.kind == Kind::Server {
             intent.repairs = self.is_repairing;

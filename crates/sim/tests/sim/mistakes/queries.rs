@@ -278,17 +278,20 @@ impl World {
         for (id, reads) in node.gate.lacking(node.gate.own(), node.id, members, is_connected) {
             status.levels.held_back_by.push(HeldBack::new(id, reads));
         }
+
         answering.node.published.replace(Some(Published {
             status,
             cluster: Arc::clone(node.core.cluster()),
             connected: node.process.links.keys().copied().collect(),
         }));
+
         if let Poll::Ready(answer) = poll(&mut answering.future) {
             if self.reaches(at, answering.asker) {
                 answering.reply.replace(Some(answered(at, answer)));
             }
             return;
         }
+
         let (asker, request) = (answering.asker, answering.node.request.take());
         self.machines[at].answers.push(answering);
         self.carry_queries(at);

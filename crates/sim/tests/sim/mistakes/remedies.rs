@@ -28,6 +28,7 @@ impl World {
         };
         let history = self.label(anchor).expect("it serves");
         let kept = self.node(anchor).expect("it serves").machine.state.words.clone();
+
         let (mut missing, mut held_up) = (Vec::new(), Vec::new());
         for &at in &wanted {
             let is_in_place = self.machines[at].directory.is_some()
@@ -55,6 +56,7 @@ impl World {
                 missing.push((at, refusal.filter(|it| self.is_advice(history, at, it))));
             }
         }
+
         self.is_repairing = false; // from here on, nothing else changes the members
         for (at, _) in &missing {
             self.switch_off(*at);
@@ -65,11 +67,13 @@ impl World {
         if !missing.is_empty() {
             self.settle();
         }
+
         // The listed members come first, because a cluster that lacks one may lose its majority by an addition.
         missing.sort_by_key(|(at, _)| self.listed(anchor, *at).is_none());
         for (at, refusal) in missing {
             self.bring_back(anchor, at, refusal);
         }
+
         assert_eq!(self.settle(), wanted, "history {history} does not become healthy (M21)");
         for node in wanted.iter().filter_map(|at| self.node(*at)) {
             assert!(node.machine.state.words.starts_with(&kept), "a remedy loses a write (M21)");
@@ -113,6 +117,7 @@ impl World {
             let anchor = self.choose_cluster()?;
             let (mut members, history) = (self.serving.clone(), self.label(anchor));
             members.retain(|at| self.label(*at) == history);
+
             for machine in &mut self.machines {
                 machine.refusal = None;
             }
@@ -120,6 +125,7 @@ impl World {
                 let is_clear = |at| world.follows(anchor, at) || world.refusal(at).is_some();
                 world.switched_on().into_iter().all(is_clear)
             });
+
             members.retain(|at| self.yielded.contains(at));
             // A member on another's machine may serve through reverse connections, but has to make room.
             // One that gives way after each restart may complete a majority in between.
@@ -133,6 +139,7 @@ impl World {
             if members.is_empty() {
                 return Some(anchor);
             }
+
             for at in members {
                 self.switch_off(at);
             }
@@ -169,8 +176,10 @@ impl World {
             if self.is_misplaced(at) {
                 return None;
             }
+
             self.order_rescue(at, orders::asking());
             self.wait(REFUSAL_ROUNDS, |world| world.machines[at].attempt.is_none());
+
             // The directory is damaged, or holds nothing to rescue, which is the only refusal without a remedy.
             let machine = &self.machines[at];
             if machine.volume.before_damage.is_some()
@@ -178,6 +187,7 @@ impl World {
             {
                 return None;
             }
+
             match self.machines[at].refusal.take() {
                 Some(Refusal { survivor: Some(survivor), .. }) => at = survivor,
                 // It was restored, and has never served.
@@ -205,6 +215,7 @@ impl World {
                 }
                 _ => {}
             }
+
             self.serving = self.settle();
             let is_result = |it: &usize| self.label(*it) == self.label(at) && self.is_at_home(*it);
             if let Some(serving) = self.serving.iter().copied().find(is_result) {
@@ -213,6 +224,7 @@ impl World {
                 }
                 return Some(serving);
             }
+
             let refusal = self.machines[at].refusal.as_ref();
             // A member that a rescue has left out is told to make a backup from its directory.
             let is_left_out = refusal.is_some_and(|it| it.text.contains("by the rescue of"))
@@ -223,12 +235,14 @@ impl World {
             {
                 return None; // it is no survivor
             }
+
             // The next order counts only after an ordinary start.
             self.restart(at);
             self.start(at);
             self.machines[at].volume.delete_rescue_marker();
             self.machines[at].last_order = None;
         }
+
         panic!("no cluster serves, and machine {at} cannot be rescued (M21)");
     }
 
@@ -293,6 +307,7 @@ impl World {
         let remedy = refusal.as_ref().map(|refusal| refusal.remedy);
         let Some(remedy) = remedy.or_else(|| self.start_as_joiner(anchor, at)) else { return };
         self.trace(at, format_args!("is told to {remedy:?}"));
+
         let listed = self.listed(anchor, at);
         let own = listed.filter(|it| self.directories.contains(it));
         if remedy == Remedy::PutBack && own.is_some() {
@@ -305,11 +320,13 @@ impl World {
         } else if let Some(refusal) = &refusal {
             self.check_advice(at, &self.machines[anchor].volume.words(), refusal);
         }
+
         let is_unknown = remedy == Remedy::Join
             && own.zip(refusal).is_some_and(|(own, it)| self.is_hidden_from(&it, anchor, own));
         if is_unknown {
             self.excuse(at, Limit::PartialKnowledge);
         }
+
         match remedy {
             Remedy::Join if !is_unknown => self.note(at, "is told to join"),
             Remedy::Join | Remedy::Replace | Remedy::SaveAndReplace | Remedy::PutBack => {
@@ -320,10 +337,12 @@ impl World {
             }
             other => panic!("machine {at} cannot {other:?} (M21)"),
         }
+
         if self.listed(anchor, at).is_none() {
             let added = self.invite(self.label(anchor).expect("it serves"), at);
             self.change(anchor, &added, |it| it.listed(anchor, at).is_some());
         }
+
         let again = self.start_as_joiner(anchor, at);
         assert_eq!(again, None, "machine {at} has followed {remedy:?}, and is refused again (M21)");
     }

@@ -89,6 +89,7 @@ impl World {
             if random.one_in(6) {
                 actions.push(Action::Hurry(random.below(12)));
             }
+
             let machines = random.within(1..1 << members) as u8;
             actions.push(match random.below(18) {
                 0 => Action::Copy,
@@ -101,6 +102,7 @@ impl World {
                 _ => random.choice(&ON_ONE_MACHINE).expect("actions")(at),
             });
         }
+
         Sequence {
             past: random.choice(&PASTS).expect("pasts"),
             kind: self.kind,

@@ -171,6 +171,7 @@ impl World {
 
     fn take(&mut self, action: Action, members: usize, majority: &[usize]) {
         let chosen: Vec<_> = (0..members).filter(|at| action.restarts(*at)).collect();
+
         match action {
             Action::Stop(at) => self.switch_off(at),
             Action::Start(at) => self.restart(at),

@@ -54,18 +54,21 @@ impl World {
         if self.node(at).is_some() || self.round < machine.starts_at {
             return;
         }
+
         if machine.attempt.is_none() {
             if machine.directory.is_none() && matches!(machine.call, Call::Restart) {
                 return;
             }
             self.machines[at].attempt = Some(self.begin(at));
         }
+
         self.gather_evidence(at);
         while let Some(attempt) = &self.machines[at].attempt {
             if self.would_go_unnoticed(at, attempt.intent.goal) {
                 self.excuse(at, Limit::UnknownDirectory);
                 return self.exit(at);
             }
+
             let attempt = self.machines[at].attempt.as_mut().expect("it is under way");
             match poll(&mut attempt.future) {
                 Poll::Ready(Ok(_)) if self.machines[at].runs_command => self.end_command(at),
@@ -85,6 +88,7 @@ impl World {
         let intent = self.intent(at);
         self.trace(at, format_args!("begins a start: {:?}", intent.goal));
         let evidence = self.first_evidence(at);
+
         let machine = &mut self.machines[at];
         let volume = &machine.volume;
         let mut program = Program {
@@ -92,9 +96,11 @@ impl World {
             backup: (intent.goal == Goal::Restore).then(backup),
             is_command: machine.runs_command,
         };
+
         let rescues = matches!(intent.goal, Goal::Rescue(_));
         (machine.rescue, machine.last_order) = (None, machine.last_order.filter(|_| rescues));
         let may_lose = rescues || intent.repairs;
+
         let has_stepped = Rc::new(Cell::new(false));
         let (sockets, pause) = (Rc::clone(&machine.sockets), Rc::clone(&has_stepped));
         let (given, fault) = (intent.clone(), machine.fault.take());
@@ -112,6 +118,7 @@ impl World {
                 poll_fn(|_| if pause.get() { Poll::Pending } else { Poll::Ready(()) }).await;
             }
         });
+
         Attempt {
             future,
             has_stepped,
@@ -237,17 +244,20 @@ impl World {
         if then.rescue_epoch == now.recovered.rescue_epoch {
             return None;
         }
+
         let Goal::Rescue(order) = goal else { panic!("machine {at} is rescued without an order") };
         assert!(then.last_index > 0, "machine {at} is rescued with an empty log (M18)");
         self.note_rescue(at, order);
         if order.asks {
             self.check_rescue(at, &before, &now.words);
         }
+
         let old = &self.histories[source.history];
         let mut new = History::new(Origin::Rescued, old.founders.clone());
         (new.rescued_from, new.is_reverted) = (Some(source.history), old.is_reverted);
         new.proves_rescue = then.history().is_settled;
         new.outputs.acknowledged = &old.outputs.acknowledged & &now.words;
+
         if !old.is_reverted {
             let (cluster, commit) = (now.recovered.cluster.id(), then.hard_state.commit);
             new.cluster.witness = old.cluster.witness.clone();
@@ -258,6 +268,7 @@ impl World {
             };
             new.cluster.witness.rescued(source.id, cluster, log, Some(commit));
         }
+
         self.histories.push(new);
         self.shelf.insert(source, before);
         Some(self.histories.len() - 1)
@@ -268,6 +279,7 @@ impl World {
         let machine = &self.machines[at];
         let attempt = machine.attempt.as_ref().expect("it is under way");
         let (goal, has_changed_cluster) = (attempt.intent.goal, attempt.has_changed_cluster);
+
         let mut refusal = match error {
             SetupError::Unwelcome(reason) => {
                 // A member with data believes only its own history that it was removed.
@@ -282,6 +294,7 @@ impl World {
             }
             _ => error.remedy().map(|remedy| Refusal::new(remedy, error, self.label(at))),
         };
+
         match (error, &mut refusal) {
             (SetupError::NothingToRescue { .. }, _) => {}
             (_, None) => {
@@ -328,11 +341,13 @@ impl World {
             }
             _ => {}
         }
+
         if let Goal::Rescue(order) = goal {
             self.note_refused_rescue(at, order, error);
         } else if refusal.is_some() && !matches!(error, SetupError::RestoredBesideOther { .. }) {
             self.check_refusal(at, error);
         }
+
         self.exit(at);
         self.machines[at].refusal = refusal;
     }

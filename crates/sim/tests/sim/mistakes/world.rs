@@ -179,6 +179,7 @@ impl World {
             .snapshot_count(if random.one_in(3) { 16 } else { 10_000 })
             .snapshot_catchup_entries(2);
         let kind = if random.coin() { Kind::Server } else { Kind::Library };
+
         Self {
             random,
             config,
@@ -211,6 +212,7 @@ impl World {
     /// Lets the operator act at random in every round. Panics at the first broken invariant.
     pub(super) fn run(&mut self) {
         self.install();
+
         self.cuts_rises = true;
         while self.round < ROUNDS {
             self.operate();
@@ -222,6 +224,7 @@ impl World {
             }
             self.run_round();
         }
+
         self.cuts_rises = false;
         self.partition(&[]);
         for at in 0..MACHINES {
@@ -234,6 +237,7 @@ impl World {
             }
         }
         self.wait(REFUSAL_ROUNDS, |_| false);
+
         self.follow_remedies();
         self.is_repairing = false;
         for history in 0..self.histories.len() {

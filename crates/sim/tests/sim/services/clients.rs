@@ -146,6 +146,7 @@ impl Services<Machine> for Repeaters {
         if let Outcome::Opened(id) = outcome {
             client.session.get_or_insert(Session::new(id));
         }
+
         let SessionCommand::Request(request) = command else { return Ok(()) };
         let first = on.machine.inner().data.first_answer(&request.data);
         let place = client.unanswered.iter().position(|open| open.data == request.data);
@@ -158,6 +159,7 @@ impl Services<Machine> for Repeaters {
             _ => return Err(format!("a request gets {outcome:?}, and first got {first:?} (O40)")),
         };
         count.fetch_add(1, Ordering::Relaxed);
+
         let is_lost = self.random.u8(..3) == 0;
         let Some((place, session)) = place.zip(client.session.as_mut()).filter(|_| !is_lost) else {
             return Ok(());
