@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::transport::MemNetwork;
@@ -138,7 +139,7 @@ fn a_batch_that_fails_has_no_outputs() {
     let [(node, _)] = start(&config());
     let outcome = node.propose("fill the disk").wait();
     assert!(matches!(outcome, Err(ProposeError::OutcomeUnknown(_))), "{outcome:?}");
-    assert!(matches!(node.until_end().wait().expect("it ends"), NodeEnd::Failed(_)));
+    assert_matches!(node.until_end().wait().expect("it ends"), NodeEnd::Failed(_));
 }
 
 /// The entries in each commit, after `groups` of `len` proposals with `bytes` each have piled up behind a slow one.

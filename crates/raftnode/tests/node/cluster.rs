@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, Unwelcome, boot};
 use oarlock_raftnode::membership::{Change, ChangeError, Cluster};
 use oarlock_raftnode::transport::{Identity, MemNetwork, QUERY_MEMBERS};
@@ -123,7 +124,7 @@ fn without_a_majority_requests_end_at_their_deadline() {
     let propose = cluster.handle(leader).propose_by("lost", deadline);
     let read = cluster.handle(leader).read_index_by(deadline);
     assert_eq!(propose.wait_timeout(PATIENCE).expect("it ends"), Err(ProposeError::NoLeader));
-    assert!(matches!(read.wait(), Err(ReadError::NoLeader | ReadError::TimedOut)));
+    assert_matches!(read.wait(), Err(ReadError::NoLeader | ReadError::TimedOut));
 }
 
 #[test]
@@ -186,10 +187,7 @@ fn members_are_added_promoted_and_removed() {
     );
 
     cluster.handle(first).change_members(Change::Remove(JOINER)).wait().expect("removed");
-    assert!(matches!(
-        cluster.handle(JOINER).until_end().wait().expect("it ends"),
-        NodeEnd::Removed
-    ));
+    assert_matches!(cluster.handle(JOINER).until_end().wait().expect("it ends"), NodeEnd::Removed);
     cluster.nodes.remove(&JOINER);
     cluster.handle(first).propose("alone again").wait().expect("a majority of one");
 }
@@ -200,7 +198,7 @@ fn a_leader_removes_itself_and_the_others_go_on() {
     let first = cluster.leader();
     cluster.handle(first).propose("before").wait().expect("applied");
     cluster.handle(first).change_members(Change::Remove(first)).wait().expect("removed");
-    assert!(matches!(cluster.handle(first).until_end().wait().expect("it ends"), NodeEnd::Removed));
+    assert_matches!(cluster.handle(first).until_end().wait().expect("it ends"), NodeEnd::Removed);
     cluster.nodes.remove(&first);
     let second = cluster.leader();
     cluster.handle(second).propose("after").wait().expect("two of two");
@@ -291,12 +289,12 @@ fn a_graceful_stop_hands_over_to_another_if_the_first_does_not_answer() {
 fn a_second_stop_returns_at_once() {
     let cluster = TestCluster::new(1, config());
     let handle = cluster.handle(cluster.leader()).clone();
-    assert!(matches!(handle.shutdown(), NodeEnd::Stopped));
+    assert_matches!(handle.shutdown(), NodeEnd::Stopped);
     let (again, ended) = (handle.clone(), std::sync::mpsc::channel());
     std::thread::spawn(move || ended.0.send(again.shutdown()));
     let end = ended.1.recv_timeout(PATIENCE).expect("the second stop hangs");
-    assert!(matches!(end, NodeEnd::Stopped));
-    assert!(matches!(handle.wait_end(), NodeEnd::Stopped));
+    assert_matches!(end, NodeEnd::Stopped);
+    assert_matches!(handle.wait_end(), NodeEnd::Stopped);
     assert_eq!(handle.propose("late").wait(), Err(ProposeError::Stopped));
     assert_eq!(handle.read_index().wait(), Err(ReadError::Stopped));
 }
@@ -356,7 +354,7 @@ fn a_panic_while_a_node_ends_is_an_end_too() {
         .expect("it starts");
     let waiting = node.read_index();
     let end = node.shutdown();
-    assert!(matches!(end.error(), Some(NodeError::Panicked { thread: "oarlock-node", .. })));
+    assert_matches!(end.error(), Some(NodeError::Panicked { thread: "oarlock-node", .. }));
     assert!(waiting.wait_timeout(PATIENCE).is_ok(), "nobody waits for ever");
 }
 
@@ -525,10 +523,10 @@ fn a_removed_survivor_can_be_rescued_and_goes_on_alone() {
     cluster.settle(1); // otherwise a peer may report the removal before the survivor has this line
 
     cluster.handle(leader).change_members(Change::Remove(survivor)).wait().expect("removed");
-    assert!(matches!(
+    assert_matches!(
         cluster.handle(survivor).until_end().wait().expect("it ends"),
         NodeEnd::Removed
-    ));
+    );
 
     for id in cluster.ids() {
         cluster.stop(id);
@@ -624,10 +622,11 @@ fn members_are_replaced_jointly() {
     let change = cluster.handle(leader).change_members_jointly(changes);
     cluster.join(&new);
     let members = change.wait().expect("accepted");
-    assert!(members.member(new.id).is_some() && members.is_removed(old));
+    assert!(members.member(new.id).is_some(), "{members:?}");
+    assert!(members.is_removed(old), "{members:?}");
     let status = cluster.handle(leader).status();
     assert!(status.voters_outgoing.is_empty() && status.voters.contains(&new.id), "{status:?}");
-    assert!(matches!(cluster.handle(old).until_end().wait().expect("it ends"), NodeEnd::Removed));
+    assert_matches!(cluster.handle(old).until_end().wait().expect("it ends"), NodeEnd::Removed);
     cluster.stop(old);
     cluster.settle(1);
 
@@ -641,10 +640,7 @@ fn members_are_replaced_jointly() {
     cluster.handle(leader).leave_joint().wait().expect("it can be left");
     let status = cluster.handle(leader).status();
     assert!(status.voters_outgoing.is_empty() && status.voters.contains(&0x88), "{status:?}");
-    assert!(matches!(
-        cluster.handle(new.id).until_end().wait().expect("it ends"),
-        NodeEnd::Removed
-    ));
+    assert_matches!(cluster.handle(new.id).until_end().wait().expect("it ends"), NodeEnd::Removed);
     cluster.stop(new.id);
     assert_eq!(cluster.settle(2), ["before", "joint"]);
 }
@@ -699,6 +695,6 @@ fn an_endless_patience_is_no_panic() {
     let index = handle.propose("one").wait_timeout(endless).expect("in time").expect("it leads");
     assert!(handle.wait_applied(index.index, endless));
     handle.read_index().wait().expect("it leads");
-    assert!(matches!(handle.shutdown_gracefully(endless), NodeEnd::Stopped));
+    assert_matches!(handle.shutdown_gracefully(endless), NodeEnd::Stopped);
     cluster.stop(id);
 }

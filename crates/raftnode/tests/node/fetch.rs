@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::Boot;
 use oarlock_raftnode::raft::eraftpb::Entry;
 use oarlock_raftnode::{
@@ -256,7 +257,7 @@ fn a_node_stops_while_its_log_is_read() {
     cold.shut(true);
     cluster.network.heal();
     wait_for("the log to be read", || cold.waiting());
-    assert!(matches!(cluster.stop_hanging(leader), NodeEnd::Stopped));
+    assert_matches!(cluster.stop_hanging(leader), NodeEnd::Stopped);
     // The others go on, and the one that was behind gets everything from them.
     cluster.elect(cluster.ids()[2]);
     wait_for("the lines", || (cluster.nodes[&away].lines().len() == LINES).then_some(()));

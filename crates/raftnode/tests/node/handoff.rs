@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::{Change, Cluster};
 use oarlock_raftnode::transport::{Identity, MemNetwork};
@@ -121,7 +122,7 @@ fn stop_while_pulling(node: &NodeHandle<String>, mut queue: ApplyQueue<String>, 
         seen.take(apply);
     }
     drop(queue);
-    assert!(matches!(stop.join().expect("no panic"), NodeEnd::Stopped));
+    assert_matches!(stop.join().expect("no panic"), NodeEnd::Stopped);
 }
 
 fn disk() -> (MemStore, MemSnapshots) {
@@ -241,7 +242,7 @@ fn stop(lone: Lone) -> (MemStore, MemSnapshots) {
         Seen { last: 0, ..Seen::default() }.take(apply);
     }
     drop(queue);
-    assert!(matches!(stop.join().expect("no panic"), NodeEnd::Stopped));
+    assert_matches!(stop.join().expect("no panic"), NodeEnd::Stopped);
     disk
 }
 
@@ -469,7 +470,7 @@ fn a_stop_waits_until_the_loop_has_dropped_its_queue() {
     }
     let end = end.wait_timeout(Duration::from_millis(100)).expect_err("the loop still runs");
     drop(queue);
-    assert!(matches!(end.wait_timeout(PATIENCE), Ok(Ok(NodeEnd::Stopped))));
+    assert_matches!(end.wait_timeout(PATIENCE), Ok(Ok(NodeEnd::Stopped)));
 }
 
 /// A restore with which a loop begins is watched like any other, though the node has handed over nothing yet.
@@ -490,7 +491,7 @@ fn a_first_restore_that_hangs_is_reported() {
     let timeout = config.election_timeout();
     let mut lone = start(config, disk, 0);
     let mut apply = lone.queue.recv().expect("how it begins");
-    assert!(matches!(apply.step(), Some(Step::Snapshot { .. })));
+    assert_matches!(apply.step(), Some(Step::Snapshot { .. }));
     wait_for("the report", || (lone.node.stats().apply_stalls > 0).then_some(()));
     while apply.step().is_some() {}
     apply.done();
@@ -537,7 +538,7 @@ fn no_read_is_answered_from_a_state_that_is_still_to_be_restored() {
     let mut seen = Seen::default();
     let mut apply = queue.recv().expect("how it begins");
     assert!(node.until_applied(1, Duration::ZERO).wait().is_err(), "nothing is in the state");
-    assert!(matches!(apply.step(), Some(Step::Snapshot { .. })));
+    assert_matches!(apply.step(), Some(Step::Snapshot { .. }));
     assert!(!waits.is_ready());
 
     while apply.step().is_some() {}

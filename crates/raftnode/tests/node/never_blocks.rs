@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 use std::sync::{Arc, mpsc};
 
+use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::{Change, Cluster, Member};
 use oarlock_raftnode::transport::MemNetwork;
@@ -191,7 +192,7 @@ fn a_failure_on_the_node_thread_ends_the_node_and_drops_the_state_machine() {
     let (node, calls) = &nodes[0];
     write(node);
     wait_for("its end", || node.propose("fail").wait().err().and(node.end()));
-    assert!(matches!(node.end(), Some(NodeEnd::Failed(_))));
+    assert_matches!(node.end(), Some(NodeEnd::Failed(_)));
     wait_for("the log and the state machine to be dropped", || {
         (Arc::strong_count(calls) == 1).then_some(())
     });

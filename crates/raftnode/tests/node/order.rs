@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::Boot;
 use oarlock_raftnode::{MemSnapshots, NodeEnd, Role, WriteMode};
 
@@ -132,7 +133,7 @@ fn a_disk_that_never_answers_keeps_nobody_waiting() {
         });
         let _ = cluster.handle(id).read_index_by(deadline).wait(); // inline it times out, else it may succeed
         let end = cluster.stop_hanging(id);
-        assert!(matches!(end, NodeEnd::Stopped));
+        assert_matches!(end, NodeEnd::Stopped);
         trace.shut(false);
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::{Change, Cluster};
 use oarlock_raftnode::transport::Transport;
@@ -60,10 +61,7 @@ fn a_member_that_asked_for_its_removal_is_answered_although_it_never_applies_it(
     });
     drop(closed);
     assert!(removal.wait().expect("its caller hears of the success").is_removed(leaving));
-    assert!(matches!(
-        cluster.handle(leaving).until_end().wait().expect("it ends"),
-        NodeEnd::Removed
-    ));
+    assert_matches!(cluster.handle(leaving).until_end().wait().expect("it ends"), NodeEnd::Removed);
 }
 
 /// O19: the first message that announces the commit of the removal is lost. The leader removes itself, because the
@@ -92,10 +90,7 @@ fn the_one_who_is_left_hears_of_the_removal_although_the_news_is_lost() {
         let status = cluster.handle(JOINER).status();
         (status.voters == [JOINER] && status.voters_outgoing.is_empty()).then_some(())
     });
-    assert!(matches!(
-        cluster.handle(leader).until_end().wait().expect("it ends"),
-        NodeEnd::Removed
-    ));
+    assert_matches!(cluster.handle(leader).until_end().wait().expect("it ends"), NodeEnd::Removed);
 }
 
 /// The leader that is being replaced is not among the joiner's contacts: it is known only by its handshake.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::{
     Busy, LogError, LogReader, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError, NodeHandle,
@@ -211,7 +212,7 @@ fn a_log_that_does_not_close_keeps_nobody_waiting() {
         cluster.leader();
         wait_for("calm", || (cluster.handle(id).status().durable >= 3).then_some(()));
         disk.hang(true);
-        assert!(matches!(cluster.stop_hanging(id), NodeEnd::Stopped));
+        assert_matches!(cluster.stop_hanging(id), NodeEnd::Stopped);
         disk.hang(false);
     }
 }
@@ -282,7 +283,8 @@ fn many_deadlines_at_once_do_not_stop_the_node_thread() {
     let deadline = cluster.now() + Duration::from_secs(6);
     let mut waiting: Vec<_> = (0..10_000).map(|_| leader.node.propose_by("x", deadline)).collect();
     cluster.advance(Duration::from_secs(5));
-    assert!(!leader.leads() && !waiting.iter().any(Pending::is_ready));
+    assert!(!leader.leads());
+    assert_eq!(waiting.iter().position(Pending::is_ready), None);
     cluster.jump_to(deadline);
     let mut ended_in_pass = Vec::new();
     while !waiting.is_empty() && ended_in_pass.len() < 10 {

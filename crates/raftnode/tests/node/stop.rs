@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
+use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, boot_or_restart};
 use oarlock_raftnode::transport::MemNetwork;
 use oarlock_raftnode::{
@@ -70,7 +71,7 @@ fn a_stop_interrupts_a_restore() {
     let error = wait_for("the restore to be interrupted", || content.read(&mut [0]).err());
     apply.fail(error);
     drop(queue);
-    assert!(matches!(end.wait(), Ok(NodeEnd::Stopped)));
+    assert_matches!(end.wait(), Ok(NodeEnd::Stopped));
     WalOptions::new(dir.path()).open().expect("not locked");
 }
 

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use oarlock_raftnode::{Committed, StateMachine};
 use serde::{Deserialize, Serialize};
 
@@ -233,6 +234,6 @@ fn long_answers_end_no_session_and_are_not_kept() {
         }
     }
     assert!(matches!(apply(9, request(1, 1001, 20_000)), Outcome::Applied(Some(_))), "V6");
-    assert!(matches!(apply(9, request(1, 1001, 20_000)), Outcome::Repeated(None)));
-    assert!(matches!(apply(9, request(1, 1, 16_000)), Outcome::Repeated(Some(_))));
+    assert_matches!(apply(9, request(1, 1001, 20_000)), Outcome::Repeated(None));
+    assert_matches!(apply(9, request(1, 1, 16_000)), Outcome::Repeated(Some(_)));
 }

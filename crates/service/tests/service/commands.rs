@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use oarlock_service::raftnode::ProposeError;
 use oarlock_service::raftnode::sessions::Limits;
 use oarlock_service::{Error, Node, NodeEvent, Service, Unknown};
@@ -118,7 +119,8 @@ fn without_a_majority_the_outcome_is_unknown_only_if_the_command_was_proposed() 
     });
     let unknown = fails(proposed, "outcome unknown: no answer came in time");
     let refused = fails(hasty(follower).propose(2).wait(), "has had no effect");
-    assert!(!unknown.is_definite() && refused.is_definite());
+    assert!(!unknown.is_definite(), "{unknown:?}");
+    assert!(refused.is_definite(), "{refused:?}");
     follower.handle().resume();
     follower.propose(3).wait().expect("the majority is back");
     let counts = leader.read(|tally| tally.counts.clone()).wait().expect("it is confirmed");
@@ -210,7 +212,7 @@ fn a_panic_in_apply_ends_the_member_and_hides_the_half_changed_state() {
     let sites = Sites::new(1);
     let node = &sites.found::<Fragile>(1)[0];
     assert!(!fails(node.propose(Risk::Panic).wait(), "as ordered").is_definite());
-    assert!(matches!(node.read_stale(|state| state.0), Err(Error::Panicked)));
+    assert_matches!(node.read_stale(|state| state.0), Err(Error::Panicked));
 }
 
 #[test]

@@ -119,7 +119,8 @@ fn a_returning_volume_from_before_the_history_id_is_refused_and_kept() {
     fs::rename(&volume, sites.dir(2)).expect("moved");
 
     fails(repairing(2).start(&sites.urls).wait(), "has left the cluster");
-    assert!(sites.dir(2).join("wal").exists() && !sites.dir(2).join("set-aside").exists());
+    assert!(sites.dir(2).join("wal").exists());
+    assert!(!sites.dir(2).join("set-aside").exists());
     fs::rename(sites.dir(2), &volume).expect("moved");
     assert_eq!(total(&started(repairing(2).start(&sites.urls))), 2);
 }

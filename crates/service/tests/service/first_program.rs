@@ -18,5 +18,7 @@ fn both_readmes_show_the_example() {
 fn it_has_at_most_thirty_lines_and_five_imported_names() {
     let imports = program().lines().filter(|line| line.starts_with("use "));
     let names: usize = imports.map(|line| line.split(',').count()).sum();
-    assert!(program().lines().count() <= 30 && names <= 5);
+    let lines = program().lines().count();
+    assert!(lines <= 30, "{lines} lines");
+    assert!(names <= 5, "{names} imported names");
 }

@@ -448,7 +448,8 @@ fn a_damaged_member_is_repaired_only_on_request_and_only_once() {
 
     let repaired = started(repairing(2).start(&sites.urls));
     until_voters(&repaired, 3);
-    assert!(total(&repaired) == 1 && aside.join("wal/00000001.wal").exists());
+    assert_eq!(total(&repaired), 1);
+    assert!(aside.join("wal/00000001.wal").exists());
     assert_ne!(damage(repaired), old);
     fails(repairing(2).start(&sites.urls).wait(), "holds the data of an earlier repair");
 }

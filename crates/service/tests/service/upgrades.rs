@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use oarlock_service::raftnode::{Levels, NodeEnd};
 use oarlock_service::{Entry, Error, Node, Service};
 use serde::{Deserialize, Serialize};
@@ -293,7 +294,7 @@ fn a_member_that_lacks_a_migration_in_its_log_ends_and_says_so() {
     node.propose("ann".into()).wait().expect("it is applied");
     drop(node.handle().propose(MIGRATION_TO_VERSION_1));
     let error = fails(node.until_end().wait(), "which `Service::MIGRATIONS` lacks");
-    assert!(matches!(error, Error::Ended(NodeEnd::Failed(_))));
+    assert_matches!(error, Error::Ended(NodeEnd::Failed(_)));
 }
 
 /// A migration runs once, at one entry (V9).

@@ -80,7 +80,8 @@ fn a_new_command_waits_until_the_last_member_is_upgraded() {
     let held = hasty(&new[0]).propose(NewCommand::Add { step: 2, twice: true }).wait();
     assert!(matches!(held, Err(Error::Version { needed: 1, .. })), "V2: {held:?}");
     let held = fails(held, &sites.urls[0]);
-    assert!(held.is_definite() && !held.to_string().contains("level"));
+    assert!(held.is_definite(), "{held:?}");
+    assert!(!held.to_string().contains("level"), "{held}");
     fails(new[0].encode(&NewCommand::Reset), &sites.urls[0]);
 
     let waiting = new[0].propose(NewCommand::Add { step: 5, twice: true });

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use oarlock_service::Error;
 use oarlock_service::raftnode::WaitError;
 
@@ -19,7 +20,8 @@ fn a_wait_resolves_when_its_condition_holds_on_any_member() {
     drop(wait(0, u64::MAX));
     let calls: Vec<_> = (0..300).map(|number| nodes[0].propose(number)).collect();
     for ((total, wait), call) in waits.into_iter().zip(calls) {
-        assert!(call.wait().is_ok() && wait.wait().is_ok_and(|seen| seen >= total));
+        assert_matches!(call.wait(), Ok(_));
+        assert_matches!(wait.wait(), Ok(seen) if seen >= total);
     }
     assert_eq!(wait(1, 300).wait().ok(), Some(300), "it holds already");
 }
@@ -35,8 +37,8 @@ fn a_wait_ends_at_its_timeout_by_its_panic_and_with_its_member() {
     assert!(matches!(panicked, Err(Error::Panicked)), "{panicked:?}");
     assert_eq!(node.propose(1).wait().ok(), Some(1));
     node.stop().wait().expect("it stops");
-    assert!(matches!(never.wait(), Err(Error::Ended(_))));
-    assert!(matches!(node.leadership().wait(), Err(Error::Ended(_))));
+    assert_matches!(never.wait(), Err(Error::Ended(_)));
+    assert_matches!(node.leadership().wait(), Err(Error::Ended(_)));
 }
 
 #[test]
@@ -45,7 +47,7 @@ fn a_wait_for_leadership_does_not_keep_its_member_running() {
     let node = sites.at::<Tally>(0).found(&sites.urls).wait().expect("it starts");
     let leadership = node.leadership();
     drop(node);
-    assert!(matches!(leadership.wait(), Err(Error::Ended(_))));
+    assert_matches!(leadership.wait(), Err(Error::Ended(_)));
 }
 
 /// A `Leadership` acts only in its term (V11).
@@ -62,7 +64,7 @@ fn a_former_leader_is_fenced_also_when_it_leads_again() {
     until("a handover", || first.handle().transfer_leader(other.handle().id()).wait().ok());
     let next = next.wait().expect("it leads");
     lost.wait().expect("it notices");
-    assert!(matches!(waiting.wait(), Err(Error::LeadershipLost { term }) if term == old.term));
+    assert_matches!(waiting.wait(), Err(Error::LeadershipLost { term }) if term == old.term);
     assert_eq!((next.term > old.term, next.read_stale(|it| it.total).ok()), (true, Some(1)));
 
     until("a handover", || other.handle().transfer_leader(first.handle().id()).wait().ok());

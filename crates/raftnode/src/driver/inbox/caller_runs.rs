@@ -187,7 +187,8 @@ mod tests {
         let (node, thread) = park(|_| Some(Instant::now() + HOUR));
         bring(&node.inbox, 1);
         bring(&node.inbox, MAX_ITEMS);
-        assert!(node.inbox.queues.lock().parked_until.is_some() && !thread.is_finished());
+        assert!(node.inbox.queues.lock().parked_until.is_some());
+        assert!(!thread.is_finished());
         bring(&node.inbox, MAX_ITEMS + 1);
         assert_wakes(&thread, "there is much to do");
         node.inbox.take(&mut Bursts::default(), &mut VecDeque::new(), &mut VecDeque::new());

@@ -175,9 +175,8 @@ mod tests {
     #[test]
     fn a_withheld_answer_leaves_once_with_the_next_heartbeat() {
         let mut delayed_ack = DelayedAck::default();
-        assert!(
-            is_answered(&mut delayed_ack, commit()) && !is_answered(&mut delayed_ack, commit())
-        );
+        assert!(is_answered(&mut delayed_ack, commit()));
+        assert!(!is_answered(&mut delayed_ack, commit()));
         for expected in [&[message(MessageType::MsgAppendResponse)][..], &[]] {
             let mut effects = Effects::default();
             effects.after_persist.messages = vec![message(MessageType::MsgHeartbeatResponse)];

@@ -274,7 +274,9 @@ mod tests {
         let at = |secs| start + Duration::from_secs(secs);
         assert!(snapshots.ended(2, 5, false, start), "raft may try again at once");
         assert!(!snapshots.ended(2, 5, false, start));
-        assert!(snapshots.next_due() == Some(at(1)) && snapshots.due(start).is_empty());
+        assert_eq!(snapshots.next_due(), Some(at(1)));
+        let due = snapshots.due(start);
+        assert!(due.is_empty(), "{due:?}");
         assert_eq!((snapshots.due(at(1)), snapshots.next_due()), (vec![2], None));
         assert!(!snapshots.ended(2, 5, false, at(1)));
         assert_eq!(snapshots.next_due(), Some(at(3)), "twice as long");

@@ -44,7 +44,8 @@ mod tests {
     fn a_snapshot_is_written_once_for_all_who_ask_and_more_rarely_when_that_fails() {
         let (mut wanted, start) = (SnapshotRequests::default(), Instant::now());
         let at = |secs| start + Duration::from_secs(secs);
-        assert!(wanted.request(2, start) && wanted.request(3, start));
+        assert!(wanted.request(2, start));
+        assert!(wanted.request(3, start));
         assert!(!wanted.request(2, start) && !wanted.request(3, at(100)), "it is being written");
         wanted.offered();
         assert!(wanted.request(2, start), "it was not named in that one");

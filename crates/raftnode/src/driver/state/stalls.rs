@@ -118,7 +118,9 @@ mod tests {
                 let began = Instant::now();
                 write.begins();
                 let told = stalls.recv_timeout(100 * TIMEOUT).expect("it takes too long");
-                assert!(told - began > TIMEOUT && write.is_stalled());
+                let waited = told - began;
+                assert!(waited > TIMEOUT, "reported after {waited:?}");
+                assert!(write.is_stalled());
                 assert!(stalls.recv_timeout(2 * TIMEOUT).is_err(), "this is known");
 
                 write.ended();

@@ -1,5 +1,6 @@
 //! Requests about members that need a level, and the profiles of members.
 
+use assert_matches::assert_matches;
 use oarlock_raftnode::membership::{Change, ChangeEntry, ChangeError, Profile};
 use oarlock_raftnode::{ChangeMembersError, Levels};
 
@@ -18,7 +19,7 @@ fn a_request_waits_for_its_level_or_names_the_member_that_holds_it_back() {
     }
     let order =
         node.request_change(ChangeEntry::new(Change::Remove(JOINER)).ordered_by_rescue(1)).wait();
-    assert!(matches!(order, Err(ChangeMembersError::RescueOrder)));
+    assert_matches!(order, Err(ChangeMembersError::RescueOrder));
 
     let mut rising = TestCluster::new(1, config().max_levels(Levels::ALL));
     let founder = rising.ids()[0];
@@ -47,5 +48,5 @@ fn a_profile_reaches_every_member_and_outlives_the_log() {
     cluster.restart(first);
     assert_eq!(cluster.handle(first).cluster().profile(second), &profile);
     let large = profile.with_label("rack", "x".repeat(Profile::MAX_LABEL_BYTES));
-    assert!(matches!(large, Err(ChangeError::LabelsTooLarge { .. })));
+    assert_matches!(large, Err(ChangeError::LabelsTooLarge { .. }));
 }

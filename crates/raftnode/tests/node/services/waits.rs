@@ -5,6 +5,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use oarlock_raftnode::membership::Change;
 use oarlock_raftnode::{Busy, ConfigError, NodeEnd, ProposeError, WaitError};
 
@@ -49,8 +50,9 @@ fn futures_resolve_at_their_goal_their_deadline_or_the_end() {
         assert!(soon.await.expect("applied") >= next);
         assert_eq!(node.until_applied(u64::MAX, SHORT).await, Err(WaitError::TimedOut));
         assert!(!end.is_ready());
-        assert!(matches!(node.request_shutdown(PATIENCE).await, Ok(NodeEnd::Stopped)));
-        assert!(end.await.is_ok() && node.until_end().await.is_ok());
+        assert_matches!(node.request_shutdown(PATIENCE).await, Ok(NodeEnd::Stopped));
+        assert_matches!(end.await, Ok(_));
+        assert_matches!(node.until_end().await, Ok(_));
         assert_eq!(never.await, Err(WaitError::Stopped));
         assert_eq!(node.request_status().await, Err(WaitError::Stopped));
     });
@@ -79,10 +81,10 @@ fn a_snapshot_and_a_compaction_are_made_on_request() {
     assert_eq!(node.status().first_index, 1);
     assert_eq!(node.compact_log(first, PATIENCE).wait(), Ok(first));
     assert_eq!((node.status().first_index, node.stats().snapshots_taken), (first + 1, 1));
-    assert!(matches!(
+    assert_matches!(
         node.compact_log(u64::MAX, PATIENCE).wait(),
         Err(WaitError::NotCommitted { .. })
-    ));
+    );
 }
 
 #[test]
@@ -97,10 +99,10 @@ fn a_learner_that_was_awaited_can_be_promoted() {
     let caught_up = leader.until_caught_up(JOINER, PATIENCE);
     cluster.join(&member(JOINER));
     caught_up.wait().expect("caught up");
-    assert!(matches!(
+    assert_matches!(
         cluster.handle(JOINER).until_caught_up(JOINER, PATIENCE).wait(),
         Err(WaitError::NotLeader { .. })
-    ));
+    );
     leader.change_members(Change::Promote(JOINER)).wait().expect("promoted");
     leader.change_members(Change::Remove(JOINER)).wait().expect("removed");
     assert_eq!(leader.until_voter(JOINER, PATIENCE).wait(), Err(WaitError::Removed { id: JOINER }));
@@ -147,10 +149,10 @@ fn snapshot_settings_and_limits_change_while_timeouts_do_not() {
         Err(ConfigError::Fixed { setting: "election_ticks" }),
         "a timeout has changed"
     );
-    assert!(matches!(
+    assert_matches!(
         node.reconfigure(node.config().max_request_bytes(101)),
         Err(ConfigError::AboveStart { .. })
-    ));
+    );
     assert_eq!(node.reconfigure(node.config().snapshot_count(0)), Err(ConfigError::SnapshotCount));
     node.reconfigure(
         node.config().snapshot_count(2).snapshot_catchup_entries(0).max_request_bytes(3),
