@@ -483,8 +483,10 @@ mod tests {
             terms: Vec::new(),
         };
         assert_eq!((journal.origin(2, child), journal.children(1)), (Some(&origin), vec![2]));
-        assert!(journal.has_booted(child) && !journal.has_booted(parent));
-        assert!(journal.is_inherited(split) && !journal.is_inherited(Split { index: 10, ..split }));
+        assert!(journal.has_booted(child));
+        assert!(!journal.has_booted(parent));
+        assert!(journal.is_inherited(split));
+        assert!(!journal.is_inherited(Split { index: 10, ..split }));
         assert_eq!(journal.leaving(), [(1, 3, parent)]);
         assert_eq!(journal.pauses[&1], (Pause { member: 3, index: 9, is_over: false }, parent));
         assert_eq!(journal.deletions(1, parent).collect::<Vec<_>>(), [history]);

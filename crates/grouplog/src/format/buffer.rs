@@ -84,7 +84,8 @@ mod tests {
             assert_eq!((shared.0.entries, shared.1), (alone.0.entries, alone.1));
         }
         let Buffers { scratch, shared } = buffer.0.into_inner();
-        assert!(scratch.capacity() <= 4 * MAX_BODIES && shared.capacity() <= BUFFER_BYTES);
+        assert!(scratch.capacity() <= 4 * MAX_BODIES, "{} bytes", scratch.capacity());
+        assert!(shared.capacity() <= BUFFER_BYTES, "{} bytes", shared.capacity());
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The lifecycle of a group, and the cost of a group commit.
 
+use assert_matches::assert_matches;
 use oarlock_grouplog::{
     Error, LogBatch, LogError, LogStore,
     logstore::{convert, testing::hard_state},
@@ -75,11 +76,11 @@ fn a_stores_sync_covers_its_creation_its_batches_and_those_of_an_earlier_store()
 fn a_removed_member_never_returns_also_after_sweeps() {
     let mut disk = SimDisk::new();
     let mut log = create(&disk);
-    assert!(matches!(log.open_group(1), Err(Error::NotFound { group: 1 })));
+    assert_matches!(log.open_group(1), Err(Error::NotFound { group: 1 }));
     let mut old = log.create_group(1, 5).expect("new");
     push(&mut old, 0).expect("no fault");
-    assert!(matches!(log.open_group(1), Err(Error::InUse { group: 1 })));
-    assert!(matches!(log.create_group(1, 6), Err(Error::Exists { group: 1, member: 5 })));
+    assert_matches!(log.open_group(1), Err(Error::InUse { group: 1 }));
+    assert_matches!(log.create_group(1, 6), Err(Error::Exists { group: 1, member: 5 }));
     log.create_group(2, 1).expect("new");
     log.remove_group(1).and_then(|()| log.remove_group(1)).expect("no fault");
     push(&mut old, 0).expect_err("removed");
@@ -113,7 +114,7 @@ fn the_largest_batch_fits_whatever_its_entries_and_a_larger_one_changes_nothing(
     store.append(&LogBatch::of(&entries)).expect("each has a record of its own");
     let huge = [entry(1, entries.len() as u64 + 1, u64::MAX, 5 * store.max_batch() as usize)];
     let batch = LogBatch { hard_state: Some(hard_state(9, 9, 9)), ..LogBatch::of(&huge) };
-    assert!(matches!(store.append(&batch), Err(LogError::TooLarge { .. })));
+    assert_matches!(store.append(&batch), Err(LogError::TooLarge { .. }));
     store.sync().expect("a refusal does not poison");
     let store =
         options(&disk.reboot(Unsynced::Lost)).open(DIR).and_then(|log| log.open_group(u64::MAX));
@@ -129,8 +130,8 @@ fn after_a_close_stores_fail_and_the_directory_is_free() {
     let mut store = log.create_group(1, 1).expect("new");
     push(&mut store, 0).expect("no fault");
     log.close().expect("no fault");
-    assert!(matches!(push(&mut store, 0), Err(LogError::Poisoned { .. })));
-    assert!(matches!(store.sync(), Err(LogError::Poisoned { .. })));
+    assert_matches!(push(&mut store, 0), Err(LogError::Poisoned { .. }));
+    assert_matches!(store.sync(), Err(LogError::Poisoned { .. }));
     let log = options(&disk).open(DIR).expect("unlocked");
     assert_eq!(all(&log.open_group(1).expect("there")).expect("readable").len(), 1);
 }

@@ -276,6 +276,8 @@ fn copy(payloads: &[Bytes]) -> Vec<Bytes> {
 
 #[cfg(test)]
 mod tests {
+    use assert_matches::assert_matches;
+
     use super::*;
 
     fn rows(head: &[u8], payloads: &[&'static str]) -> Result<Vec<(Row, Vec<Bytes>)>, FrameFault> {
@@ -358,8 +360,8 @@ mod tests {
 
     #[test]
     fn a_damaged_bundle_is_a_fault_and_never_a_panic() {
-        assert!(matches!(rows(BUNDLE, &["a", "b"]), Err(FrameFault::Impossible { .. })));
-        assert!(matches!(rows(&BUNDLE[..9], &[]), Err(FrameFault::Undecodable { .. })));
+        assert_matches!(rows(BUNDLE, &["a", "b"]), Err(FrameFault::Impossible { .. }));
+        assert_matches!(rows(&BUNDLE[..9], &[]), Err(FrameFault::Undecodable { .. }));
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..5000 {
             let mut bundle = BUNDLE.to_vec();

@@ -197,7 +197,8 @@ mod tests {
         let charge = budget.charge(TURN_BYTES);
         assert!(!has_turn(&first));
         drop(charge);
-        assert!(has_turn(&first) && !has_turn(&second));
+        assert!(has_turn(&first));
+        assert!(!has_turn(&second));
         drop(first);
         assert!(has_turn(&second));
         let (now, timeout) = (Instant::now(), Duration::from_secs(1));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use assert_matches::assert_matches;
 use oarlock_host::Error;
 use oarlock_host::grouplog::{LogBatch, LogStore};
 use oarlock_host::raftnode::membership::{Change, Cluster, Member};
@@ -33,7 +34,7 @@ fn version_1_of_record_hello_and_cluster_ids_is_understood() {
     let connect = |identity| Arc::new(MemNetwork::new(1).endpoint(identity));
     let process =
         sites.builder(1).start_manual(sites.lists(1), Instant::now, connect).expect("it starts");
-    assert!(matches!(process.host().group(9), Err(Error::Removed { group: 9 })));
+    assert_matches!(process.host().group(9), Err(Error::Removed { group: 9 }));
     let own = process.handler().hello(2);
     assert_eq!(own[..15], *b"\x08\x01\x12\x14\x09birth-01\x10\x04");
     assert_eq!(
@@ -63,7 +64,8 @@ fn a_fork_interrupted_before_its_data_is_written_is_rolled_back() {
     let reservation = b"\x52\x07\x08\x06\x10\x01\x1a\x01d";
     plant(&sites, [RECORD, &forks, reservation].concat());
     let host = sites.start(1);
-    assert!(host.groups().is_empty() && sites.lists(1).has_destroyed(8));
+    assert_eq!(host.groups(), [0; 0]);
+    assert!(sites.lists(1).has_destroyed(8));
     assert!(sites.lists(1).take_accepted().is_empty(), "group 6 has no member here");
 }
 
@@ -81,5 +83,5 @@ fn an_added_host_is_read_from_the_record() {
 fn a_record_of_a_later_version_is_refused() {
     let sites = Sites::new(1);
     plant(&sites, [b"\x08\x03", &RECORD[2..]].concat());
-    assert!(matches!(sites.builder(1).start(sites.lists(1)), Err(Error::Foreign)));
+    assert_matches!(sites.builder(1).start(sites.lists(1)), Err(Error::Foreign));
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use oarlock_host::grouplog::{Options, wal};
 use oarlock_host::raftnode::membership::{Change, Member};
 use oarlock_host::raftnode::{ChangeMembersError, NodeEnd, ProposeError};
@@ -52,11 +53,11 @@ fn groups_keep_their_own_states_across_restarts_and_share_syncs_and_bundles() {
 fn create_is_idempotent_and_invalid_calls_get_typed_errors() {
     let sites = Sites::new(2);
     let host = sites.start(1);
-    assert!(matches!(host.create(0, [1]), Err(Error::ZeroId)));
-    assert!(matches!(host.create(1, [0, 1]), Err(Error::ZeroId)));
-    assert!(matches!(host.create(1, [2]), Err(Error::NotAFounder { group: 1 })));
-    assert!(matches!(host.create(1, [1, 3]), Err(Error::UnknownHost { host: 3 })));
-    assert!(matches!(host.group(1), Err(Error::NotFound { group: 1 })));
+    assert_matches!(host.create(0, [1]), Err(Error::ZeroId));
+    assert_matches!(host.create(1, [0, 1]), Err(Error::ZeroId));
+    assert_matches!(host.create(1, [2]), Err(Error::NotAFounder { group: 1 }));
+    assert_matches!(host.create(1, [1, 3]), Err(Error::UnknownHost { host: 3 }));
+    assert_matches!(host.group(1), Err(Error::NotFound { group: 1 }));
     std::thread::scope(|scope| {
         for _ in 0..4 {
             _ = scope.spawn(|| host.create(1, [1]).expect("one wins"));
@@ -64,28 +65,25 @@ fn create_is_idempotent_and_invalid_calls_get_typed_errors() {
     });
     assert_eq!(append(&host, 1, 5), 1);
     assert_eq!(host.create(1, [1, 1]).expect("it exists").vitals().leader, 1);
-    assert!(matches!(host.create(1, [1, 2]), Err(Error::OtherFounders { group: 1 })));
-    assert!(matches!(host.add_member(1, 1), Err(Error::HasMember { .. })));
-    assert!(matches!(host.add_member(1, 3), Err(Error::UnknownHost { host: 3 })));
+    assert_matches!(host.create(1, [1, 2]), Err(Error::OtherFounders { group: 1 }));
+    assert_matches!(host.add_member(1, 1), Err(Error::HasMember { .. }));
+    assert_matches!(host.add_member(1, 3), Err(Error::UnknownHost { host: 3 }));
     let by_hand = host.group(1).expect("it runs").add_voter(Member::new(2, [&sites.urls[1].1]));
     assert!(
         matches!(by_hand.wait(), Err(ChangeMembersError::PeerUrls(_))),
         "no host would start it"
     );
     host.shutdown();
-    assert!(matches!(host.create(2, [1]), Err(Error::Stopped)));
+    assert_matches!(host.create(2, [1]), Err(Error::Stopped));
     let start = |builder: HostBuilder| builder.start(sites.lists(1)).map(drop);
-    assert!(matches!(
-        start(HostBuilder::new(1, sites.path(1))),
-        Err(Error::UnknownHost { host: 1 })
-    ));
-    assert!(matches!(
+    assert_matches!(start(HostBuilder::new(1, sites.path(1))), Err(Error::UnknownHost { host: 1 }));
+    assert_matches!(
         start(HostBuilder::new(1, "").hosts(sites.urls.clone())),
         Err(Error::NoDirectory)
-    ));
-    assert!(matches!(start(sites.builder(1).hosts([(2, "10.0.0.2")])), Err(Error::Url(_))));
+    );
+    assert_matches!(start(sites.builder(1).hosts([(2, "10.0.0.2")])), Err(Error::Url(_)));
     let twice = sites.builder(1).hosts([(3, &sites.urls[1].1)]);
-    assert!(matches!(start(twice), Err(Error::SameUrl { hosts: [2, 3], .. })));
+    assert_matches!(start(twice), Err(Error::SameUrl { hosts: [2, 3], .. }));
     start(sites.builder(1)).expect("the shutdown has freed directory and port");
 }
 
@@ -112,9 +110,8 @@ fn a_removal_destroys_the_data_also_after_a_restart_and_the_member_never_returns
     node.snapshot_now(PATIENCE).wait().expect("it is written");
     lists.set(1, Quirk::FailsToDestroy, true);
     host.remove(1).expect("it exists");
-    assert!(
-        host.groups().is_empty() && matches!(host.create(1, [1]), Err(Error::Removed { group: 1 }))
-    );
+    assert_eq!(host.groups(), [0; 0]);
+    assert_matches!(host.create(1, [1]), Err(Error::Removed { group: 1 }));
     wait_until("it tries to destroy", || lists.has_shown(1, Quirk::FailsToDestroy));
     drop(host);
 
@@ -122,8 +119,8 @@ fn a_removal_destroys_the_data_also_after_a_restart_and_the_member_never_returns
     let host = sites.start(1);
     wait_until("it is destroyed (H4)", || lists.has_destroyed(1) && host.status().removals == 0);
     assert_eq!(std::fs::read_dir(sites.path(1).join("snapshots")).expect("a directory").count(), 0);
-    assert!(matches!(host.create(1, [1]), Err(Error::Removed { group: 1 })));
-    assert!(matches!(host.remove(1), Err(Error::NotFound { group: 1 })));
+    assert_matches!(host.create(1, [1]), Err(Error::Removed { group: 1 }));
+    assert_matches!(host.remove(1), Err(Error::NotFound { group: 1 }));
 }
 
 #[test]
@@ -151,7 +148,7 @@ fn a_member_moves_to_another_host_and_back_as_a_new_one() {
             on(from).is_none() || node.change_members(Change::Remove(removed)).wait().is_ok()
         });
         wait_until("its data is destroyed", || sites.lists(from).has_destroyed(1));
-        assert!(matches!(leaving.end(), Some(NodeEnd::Removed)));
+        assert_matches!(leaving.end(), Some(NodeEnd::Removed));
         append(&hosts[to as usize - 1], 1, 6);
         assert_eq!(sites.lists(to).commands(1)[0], 5);
     }
@@ -165,13 +162,13 @@ fn a_group_that_cannot_start_is_down_and_can_be_restarted() {
     for group in 1..=2 {
         _ = host.create(group, [1]).map(|_| append(&host, group, 5)).expect("founded");
     }
-    assert!(matches!(host.restart(1), Err(Error::Running { group: 1 })));
+    assert_matches!(host.restart(1), Err(Error::Running { group: 1 }));
     drop(host);
     sites.lists(1).set(1, Quirk::FailsToOpen, true);
     let host = sites.start(1);
     assert_eq!((host.status().down, append(&host, 2, 6)), (vec![1], 2));
     let Err(Error::Down { source, .. }) = host.group(1) else { panic!("it is down") };
-    assert!(matches!(*source, Error::Machine { group: 1, .. }));
+    assert_matches!(*source, Error::Machine { group: 1, .. });
     sites.lists(1).set(1, Quirk::FailsToOpen, false);
     host.restart(1).expect("it opens now");
     assert_eq!(append(&host, 1, 6), 2);
@@ -205,7 +202,8 @@ fn hosts_use_tls_and_reject_a_certificate_from_another_ca() {
     let hosts = [start(1, &ours), start(2, &ours), start(3, &theirs)];
     append(&hosts[0], 1, 5);
     wait_until("host 3 is refused", || hosts[0].status().transport.peers[&3].connect_failures > 1);
-    assert!(sites.lists(3).commands(1).is_empty() && leader(&hosts, 1).id() != 3);
+    assert_eq!(sites.lists(3).commands(1), [0; 0]);
+    assert_ne!(leader(&hosts, 1).id(), 3);
 }
 
 #[test]
@@ -315,8 +313,8 @@ fn a_member_that_was_down_is_replaced_by_its_successor() {
 fn create_everywhere_reaches_an_offline_founder_even_after_the_caller_is_lost() {
     let sites = Sites::new(3);
     let (first, second) = (sites.start(1), sites.start(2));
-    assert!(matches!(first.create_everywhere(1, [0, 1]), Err(Error::ZeroId)));
-    assert!(matches!(first.create_everywhere(1, [2]), Err(Error::NotAFounder { group: 1 })));
+    assert_matches!(first.create_everywhere(1, [0, 1]), Err(Error::ZeroId));
+    assert_matches!(first.create_everywhere(1, [2]), Err(Error::NotAFounder { group: 1 }));
     first.create(2, 1..=3).expect("it is founded");
     first.create_everywhere(1, 1..=3).expect("it is founded");
     append(&first, 1, 5);
@@ -358,7 +356,7 @@ fn deleting_a_parent_reaches_an_offline_host_even_after_the_caller_is_lost() {
     append(&hosts[1], 2, 6);
     assert_eq!(sites.lists(3).commands(2)[0], 5);
     let absent = hosts[0].remove_everywhere(1, PATIENCE).wait();
-    assert!(matches!(absent, Err(Error::NotFound { group: 1 } | Error::Removed { group: 1 })));
+    assert_matches!(absent, Err(Error::NotFound { group: 1 } | Error::Removed { group: 1 }));
 }
 
 #[test]
@@ -453,14 +451,14 @@ fn added_hosts_are_remembered_until_they_are_removed_or_listed_anew() {
     wait_until("it remembers host 2", || host.status().linked == [2]);
     host.remove_host(2);
     drop(host);
-    assert!(matches!(start(alone).create(1, [1, 2]), Err(Error::UnknownHost { host: 2 })));
+    assert_matches!(start(alone).create(1, [1, 2]), Err(Error::UnknownHost { host: 2 }));
 
     let outdated = [sites.urls[0].clone(), (2, sites.urls[2].1.clone())];
     start(&outdated).add_host(2, &sites.urls[1].1).expect("a URL");
     let host = start(&outdated);
     wait_until("it remembers the new URL", || host.status().linked == [2]);
     drop(host);
-    assert!(matches!(start(alone).create(1, [1, 2]), Err(Error::UnknownHost { host: 2 })));
+    assert_matches!(start(alone).create(1, [1, 2]), Err(Error::UnknownHost { host: 2 }));
 }
 
 #[test]

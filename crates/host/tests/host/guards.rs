@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::Instant;
 
+use assert_matches::assert_matches;
 use oarlock_host::grouplog::LogStore;
 use oarlock_host::raftnode::transport::TcpOptions;
 use oarlock_host::{Error, HostBuilder};
@@ -36,10 +37,10 @@ fn a_wiped_host_stops_and_can_return_with_its_original_directory() {
     let aside = sites.dir.path().join("aside");
     fs::rename(sites.path(3), &aside).expect("it exists");
     let wiped = sites.start(3);
-    assert!(matches!(wiped.create(1, 1..=3), Err(Error::Wiped { .. })));
+    assert_matches!(wiped.create(1, 1..=3), Err(Error::Wiped { .. }));
     let failure = wait_for("it ends (H2)", || wiped.wait_failure(PATIENCE / 100));
     assert!(matches!(*failure, Error::Wiped { .. }), "{failure}");
-    assert!(matches!(wiped.group(1), Err(Error::Stopped)));
+    assert_matches!(wiped.group(1), Err(Error::Stopped));
     drop(wiped);
     replace(&sites.path(3), &aside);
     assert!(append(&sites.start(3), 1, 6) >= 2);
@@ -151,15 +152,15 @@ fn a_directory_is_refused_with_another_id_or_token_and_while_it_is_in_use() {
     let sites = Sites::new(2);
     let start = |builder: HostBuilder| builder.start(sites.lists(1));
     let host = sites.start(1);
-    assert!(matches!(start(sites.builder(1)), Err(Error::Log(_))));
+    assert_matches!(start(sites.builder(1)), Err(Error::Log(_)));
     drop(host);
-    assert!(matches!(start(sites.builder(1).token("other")), Err(Error::OtherToken)));
+    assert_matches!(start(sites.builder(1).token("other")), Err(Error::OtherToken));
     let as_other = HostBuilder::new(2, sites.path(1)).hosts(sites.urls.clone()).log(log_options());
-    assert!(matches!(start(as_other.config(config())), Err(Error::OtherHost { found: 1 })));
+    assert_matches!(start(as_other.config(config())), Err(Error::OtherHost { found: 1 }));
     log_options()
         .create(sites.path(2).join("log"))
         .expect("empty")
         .create_group(5, 1)
         .expect("new");
-    assert!(matches!(start(sites.builder(2)), Err(Error::Foreign)));
+    assert_matches!(start(sites.builder(2)), Err(Error::Foreign));
 }

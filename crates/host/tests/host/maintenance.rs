@@ -117,7 +117,10 @@ fn more_groups_add_no_metric_series_and_counters_never_decrease() {
     }
     hosts[0].remove(7).expect("it exists");
     let applied = "oarlock_entries_applied_total";
-    assert!(many[applied] >= 30.0 && series(&hosts[0])[applied] >= many[applied] + 5.0);
+    let before = many[applied];
+    assert!(before >= 30.0, "{before}");
+    let after = series(&hosts[0])[applied];
+    assert!(after >= before + 5.0, "from {before} to {after}");
 }
 
 #[test]

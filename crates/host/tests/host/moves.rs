@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use assert_matches::assert_matches;
 use oarlock_host::raftnode::membership::Change;
 use oarlock_host::raftnode::raft::eraftpb::{Message, MessageType};
 use oarlock_host::raftnode::transport::MemNetwork;
@@ -31,11 +32,11 @@ fn any_member_can_move_a_voter_and_invalid_moves_get_typed_errors() {
     append(&hosts[0], 1, 5);
     let moved =
         |on: usize, group, from, to| hosts[on - 1].move_member(group, from, to, PATIENCE).wait();
-    assert!(matches!(moved(1, 2, 3, 4), Err(Error::NotFound { group: 2 })));
-    assert!(matches!(moved(1, 1, 3, 6), Err(Error::UnknownHost { host: 6 })));
-    assert!(matches!(moved(1, 1, 3, 2), Err(Error::HasMember { host: 2, .. })));
-    assert!(matches!(moved(1, 1, 5, 4), Err(Error::NoVoter { host: 5, .. })));
-    assert!(matches!(moved(1, 1, 99, 2), Err(Error::NoVoter { host: 99, .. })));
+    assert_matches!(moved(1, 2, 3, 4), Err(Error::NotFound { group: 2 }));
+    assert_matches!(moved(1, 1, 3, 6), Err(Error::UnknownHost { host: 6 }));
+    assert_matches!(moved(1, 1, 3, 2), Err(Error::HasMember { host: 2, .. }));
+    assert_matches!(moved(1, 1, 5, 4), Err(Error::NoVoter { host: 5, .. }));
+    assert_matches!(moved(1, 1, 99, 2), Err(Error::NoVoter { host: 99, .. }));
     moved(3, 1, 3, 4).expect("the old member's own host may ask");
     moved(1, 1, 3, 4).expect("a repetition");
     wait_until("the old data is destroyed", || sites.lists(3).has_destroyed(1));
@@ -43,7 +44,7 @@ fn any_member_can_move_a_voter_and_invalid_moves_get_typed_errors() {
 
     // Host 5 never starts.
     let stuck = hosts[0].move_member(1, 2, 5, Duration::ZERO).wait();
-    assert!(matches!(stuck, Err(Error::MoveTimedOut { group: 1 })));
+    assert_matches!(stuck, Err(Error::MoveTimedOut { group: 1 }));
     let (node, stuck) =
         (hosts[0].group(1).expect("it runs"), hosts[0].move_member(1, 2, 5, PATIENCE));
     let learner = wait_for("it is added", || node.cluster().learners().map(|it| it.id).next());
@@ -55,7 +56,7 @@ fn any_member_can_move_a_voter_and_invalid_moves_get_typed_errors() {
         node.change_members(Change::Remove(learner)).wait().is_ok()
             || node.cluster().is_removed(learner)
     });
-    assert!(matches!(stuck.wait(), Err(Error::MoveCancelled { group: 1 })));
+    assert_matches!(stuck.wait(), Err(Error::MoveCancelled { group: 1 }));
     assert_eq!(hosts_of(&node), [1, 2, 4]);
 }
 
@@ -86,7 +87,8 @@ fn a_move_whose_learner_is_removed_between_two_ticks_is_cancelled() {
         }
     }
     assert_eq!(node.cluster().removed().len(), 1, "it has added another learner (H10)");
-    assert!(moving.is_ready() && matches!(moving.wait(), Err(Error::MoveCancelled { group: 1 })));
+    assert!(moving.is_ready());
+    assert_matches!(moving.wait(), Err(Error::MoveCancelled { group: 1 }));
 }
 
 #[test]
@@ -98,7 +100,7 @@ fn a_move_survives_its_caller_and_the_old_host_learns_of_it_from_new_members() {
     let node = hosts[1].group(1).expect("it runs");
     wait_until("the learner is added", || hosts_of(&node).contains(&4));
     drop(hosts.remove(0));
-    assert!(matches!(moving.wait(), Err(Error::Stopped)));
+    assert_matches!(moving.wait(), Err(Error::Stopped));
     let new = [4, 5, 6].map(|host| sites.start(host));
     wait_until("the move is complete (H10)", || hosts_of(&node) == [2, 3, 4]);
     for (from, to) in [(2, 5), (3, 6)] {
@@ -176,5 +178,6 @@ fn hand_over_transfers_all_leaderships_and_reports_failed_transfers() {
     let Err(Error::StillLeads { groups }) = hosts[1].hand_over(Duration::ZERO).wait() else {
         panic!("it has had no time");
     };
-    assert!(!groups.is_empty() && !groups.contains(&61));
+    assert!(!groups.is_empty());
+    assert!(!groups.contains(&61), "{groups:?}");
 }

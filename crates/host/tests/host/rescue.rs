@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
+use assert_matches::assert_matches;
 use oarlock_host::grouplog::{LogBatch, LogStore};
 use oarlock_host::raftnode::SnapshotView;
 use oarlock_host::raftnode::transport::{MemNetwork, TcpOptions};
@@ -69,7 +70,7 @@ fn two_of_three_hosts_are_lost_and_the_groups_grow_back() {
         _ = append(&hosts[0], group, 5);
     }
     drop(hosts.pop());
-    assert!(matches!(rescue(&spare, &[2, 3]), Err(Error::HostAnswers { host: 2 })));
+    assert_matches!(rescue(&spare, &[2, 3]), Err(Error::HostAnswers { host: 2 }));
     drop(hosts.pop());
     assert_eq!(rescue(&spare, &[2, 3]).expect("both others answer").groups.len(), 3);
     for group in 1..=3 {
@@ -108,7 +109,7 @@ fn a_host_whose_url_was_reused_can_be_declared_lost_under_an_unused_url() {
     sites.urls[1].0 = 3;
     survivor.remove_host(3);
     let _successor = sites.start(3);
-    assert!(matches!(rescue(&survivor, &[2]), Err(Error::HostAnswers { host: 2 })));
+    assert_matches!(rescue(&survivor, &[2]), Err(Error::HostAnswers { host: 2 }));
     survivor.add_host(2, &unused).expect("a URL");
     assert_eq!(rescue(&survivor, &[2]).expect("nothing answers there").lost, [2]);
 }
@@ -130,7 +131,7 @@ fn a_late_founder_joins_a_group_that_runs_although_another_founder_is_lost() {
         "{outcome:?}"
     );
     append(&hosts[0], 1, 7);
-    assert!(matches!(hosts[1].create(3, 1..=3), Err(Error::LostHost { host: 3 })));
+    assert_matches!(hosts[1].create(3, 1..=3), Err(Error::LostHost { host: 3 }));
     hosts[1].create(2, 1..=3).expect("host 1 runs it");
     append(&hosts[1], 2, 6);
 }
@@ -202,7 +203,7 @@ fn the_encoding_of_lost_hosts_restores_and_hold_marks_is_stable() {
     };
     start(sites.builder(1)).expect("it starts").host().create(7, [1]).expect("it is founded");
     metadata(0, b"\xa2\x01\x01\x02\xa8\x01\x03");
-    assert!(matches!(start(sites.builder(1)), Err(Error::DeclaredLost { by: 3 })));
+    assert_matches!(start(sites.builder(1)), Err(Error::DeclaredLost { by: 3 }));
     let process = start(sites.builder(1).restore_directory("x")).expect("it starts");
     assert!(
         process

@@ -1,5 +1,6 @@
 //! Groups that fork. The simulation has the crashes, and state machines with their own data.
 
+use assert_matches::assert_matches;
 use oarlock_host::grouplog::{LogBatch, LogStore};
 use oarlock_host::raftnode::{NodeEnd, NodeError};
 use oarlock_host::{Error, Group, Host};
@@ -80,13 +81,13 @@ fn a_split_into_an_id_that_is_taken_pauses_the_parent_and_spares_the_other_group
     let [parent, _] = [1, 2].map(|group| host.create(group, [1]).expect("it is founded"));
     append(&host, 2, 7);
     append(&host, 1, 5);
-    assert!(matches!(host.rename_child(1), Err(Error::NotPaused { group: 1 })));
+    assert_matches!(host.rename_child(1), Err(Error::NotPaused { group: 1 }));
     parent.propose(split(2)).wait().expect_err("it cannot be applied (H9)");
     let NodeEnd::Failed(error) = parent.until_end().wait().expect("it ends") else {
         panic!("it has failed")
     };
     let NodeError::Apply { source, .. } = &*error else { panic!("{error:?}") };
-    assert!(matches!(source.downcast_ref(), Some(Error::ChildExists { group: 2 })));
+    assert_matches!(source.downcast_ref(), Some(Error::ChildExists { group: 2 }));
     assert_eq!(append(&host, 2, 8), 2);
     let child = wait_for("it is renamed", || host.rename_child(1).ok());
     wait_until("it has split", || host.group(child).is_ok());
@@ -96,7 +97,7 @@ fn a_split_into_an_id_that_is_taken_pauses_the_parent_and_spares_the_other_group
     assert_eq!([1, 2, child].map(|group| append(&host, group, 9)), [3, 4, 3]);
     let long =
         host.group_status(2).expect("it runs").group.describe(vec![0; Group::MAX_DESCRIPTOR + 1]);
-    assert!(matches!(long, Err(Error::LongDescriptor { group: 2, .. })));
+    assert_matches!(long, Err(Error::LongDescriptor { group: 2, .. }));
 }
 
 #[test]
@@ -364,7 +365,7 @@ fn a_parent_that_is_removed_on_all_hosts_at_once_splits_first() {
     let hosts = split_on_one_of_three(&sites);
     for host in &hosts {
         host.remove(1).expect("it exists");
-        assert!(matches!(host.group(1), Err(Error::Removed { group: 1 })));
+        assert_matches!(host.group(1), Err(Error::Removed { group: 1 }));
     }
     // Group 9 serves as a timer: its removal takes as long as an unblocked removal of the parent would.
     for host in &hosts {

@@ -1,5 +1,6 @@
 //! Directed tests of which host may bootstrap a group, and which host must stop.
 
+use assert_matches::assert_matches;
 use oarlock_host::Error;
 use oarlock_host::raftnode::Levels;
 use oarlock_host::raftnode::membership::Change;
@@ -66,7 +67,7 @@ fn a_wiped_host_that_has_bootstrapped_stops_when_most_others_object() {
     fleet.partition(&[3]);
     fleet.steps(10);
     assert!(fleet.failure(1).is_none());
-    assert!(matches!(fleet.create(1, 3, &[1]), Err(Error::Wiped { by: 2 })));
+    assert_matches!(fleet.create(1, 3, &[1]), Err(Error::Wiped { by: 2 }));
     fleet.partition(&[]);
     fleet.until("it ends (H2)", |it| it.failure(1).is_some());
 }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use fastrand::Rng;
 use oarlock_host::raftnode::membership::Change;
 use oarlock_host::raftnode::{Applied, Pending, ProposeError, ReadError};
@@ -86,7 +87,7 @@ impl Run {
             [(pair[0], self.fleet.copy(pair[1])), (pair[1], self.fleet.copy(pair[0]))]
         {
             self.set_aside.insert(host, self.fleet.mount(host, other));
-            assert!(matches!(self.fleet.try_start(host), Err(Error::OtherHost { .. })));
+            assert_matches!(self.fleet.try_start(host), Err(Error::OtherHost { .. }));
         }
         self.count("swapped disks", true);
         self.go_on(10, &[]);
@@ -110,7 +111,7 @@ impl Run {
         self.go_on(15, &[]);
         self.fleet.partition(&[]);
         self.until("the old copy ends (H2)", |it| it.fleet.failure(host).is_some());
-        assert!(matches!(self.fleet.try_start(host), Err(Error::RolledBack { .. })));
+        assert_matches!(self.fleet.try_start(host), Err(Error::RolledBack { .. }));
         self.count("old copies that ended", true);
     }
 
@@ -163,7 +164,7 @@ impl Run {
         self.go_on(20, &new);
         for &host in wiped.iter().filter(|_| survivors.len() > 2 || !reachable.is_empty()) {
             self.until("the wiped host ends (H2)", |it| it.fleet.failure(host).is_some());
-            assert!(matches!(self.fleet.try_start(host), Err(Error::Wiped { .. })));
+            assert_matches!(self.fleet.try_start(host), Err(Error::Wiped { .. }));
             self.count("wiped hosts that ended", true);
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use assert_matches::assert_matches;
 use oarlock_host::raftnode::LogStore;
 use oarlock_host::raftnode::membership::Change;
 use oarlock_host::raftnode::wal::testing::{SimDisk, Unsynced};
@@ -54,7 +55,7 @@ fn interrupt(site: &mut Site, holds: impl Fn(&Site) -> bool) {
     let call = site.host(1).rescue(&plan, TIMEOUT);
     site.until("the rescue has come so far", holds);
     site.start(1);
-    assert!(matches!(call.wait(), Err(Error::Stopped)));
+    assert_matches!(call.wait(), Err(Error::Stopped));
 }
 
 #[test]
@@ -69,8 +70,8 @@ fn founders_with_different_backups_refuse_each_other() {
     assert_eq!(site.node(3, 1).expect("it runs").leader(), 0);
     site.host(1).restore(1, 1..=3, 0, &mut backup(&[5, 6])).expect("it may be repeated");
     let other = site.host(1).restore(1, 1..=3, 0, &mut backup(&[5]));
-    assert!(matches!(other, Err(Error::OtherFounders { group: 1 })));
-    assert!(matches!(site.host(1).create(1, 1..=3), Err(Error::OtherFounders { group: 1 })));
+    assert_matches!(other, Err(Error::OtherFounders { group: 1 }));
+    assert_matches!(site.host(1).create(1, 1..=3), Err(Error::OtherFounders { group: 1 }));
 }
 
 #[test]
@@ -88,7 +89,9 @@ fn a_plan_changes_nothing_and_a_refused_rescue_has_no_later_effect() {
     assert!(matches!(refused, Err(Error::HostAnswers { host: 5 })), "{refused:?} (H17)");
     site.lose(&[5]);
     site.steps(200);
-    assert!(site.leader(1).is_none() && !site.is_held(1, 1) && !site.is_held(2, 1));
+    assert_matches!(site.leader(1), None);
+    assert!(!site.is_held(1, 1));
+    assert!(!site.is_held(2, 1));
 }
 
 #[test]
@@ -141,7 +144,8 @@ fn survivors_stay_held_across_crashes_until_the_rescue_is_resumed() {
     interrupt(&mut site, |it| it.is_held(1, 1));
     site.steps(200);
     assert!(site.is_held(1, 1) && site.leader(1).is_none(), "(H18)");
-    assert!(site.host(1).restart(1).is_err() && site.is_held(1, 1));
+    assert_matches!(site.host(1).restart(1), Err(_));
+    assert!(site.is_held(1, 1));
     interrupt(&mut site, |it| it.leader(1).is_some());
     site.command(2, 1, &[8]);
     // The rescued member restarts, and does not get to apply its log.
@@ -187,7 +191,7 @@ fn a_host_that_was_added_after_a_rescue_refuses_the_lost_ones_too() {
     site.stop(1);
     site.start(2);
     site.until("it ends (H17)", |it| it.failure(2).is_some());
-    assert!(matches!(site.try_start(2), Err(Error::DeclaredLost { by: 4 })));
+    assert_matches!(site.try_start(2), Err(Error::DeclaredLost { by: 4 }));
 }
 
 #[test]
@@ -215,7 +219,7 @@ fn an_empty_survivor_is_refused_by_name_and_other_groups_are_rescued() {
     site.lose(&[1, 2]);
     let refused = [(1, Obstacle::Empty { host: 3 })];
     assert_eq!(site.plan(3).expect("it survives").refused, refused, "(H18)");
-    assert!(matches!(site.rescue(3), Err(Error::NotRescued { groups }) if groups == refused));
+    assert_matches!(site.rescue(3), Err(Error::NotRescued { groups }) if groups == refused);
     site.command(3, 2, &[107]);
 }
 
@@ -235,7 +239,9 @@ fn a_parent_that_lacks_the_split_of_its_child_is_refused_by_name() {
         matches!(&outcome, Err(Error::NotRescued { groups }) if *groups == refused),
         "{outcome:?} (H18)"
     );
-    assert!(site.leader(1).is_none() && site.node(1, 1).is_some() && keys(&site, 4) == [57]);
+    assert_matches!(site.leader(1), None);
+    assert!(site.node(1, 1).is_some());
+    assert_eq!(keys(&site, 4), [57]);
 }
 
 /// This is the limit of H10: the old voter is gone, and the new voter does not know that the removal was committed.
@@ -288,10 +294,11 @@ fn copies_are_rescued_under_a_new_history_and_the_hosts_they_came_from_are_refus
     }
     site.steps(100);
     assert!(site.leader(1).is_none(), "copies have elected a leader (H19)");
-    assert!(matches!(site.host(1).create(2, [1]), Err(Error::Restoring)));
+    assert_matches!(site.host(1).create(2, [1]), Err(Error::Restoring));
     assert_eq!(winners(&site.rescue(1).expect("all answer")), [(1, 2)]);
     let leader = site.leader(1).expect("it has one");
-    assert!(leader.cluster().history() != history && host_of(leader.id()) == 2);
+    assert_ne!(leader.cluster().history(), history);
+    assert_eq!(host_of(leader.id()), 2);
     assert_eq!((keys(&site, 1), site.voters(1)), (vec![1, 2, 3], [1, 2, 3].into()));
     site.host(1).create(2, [1]).expect("the restore is complete");
     site.start(1);
@@ -501,7 +508,8 @@ fn a_plan_leaves_a_member_alone_that_was_restarted_after_a_rescue_had_stopped_it
     site.steps(10);
     let node = site.host(2).restart(1).expect("it has no mark yet");
     site.plan(1).expect("both answer");
-    assert!(node.end().is_none() && !site.is_held(2, 1));
+    assert_matches!(node.end(), None);
+    assert!(!site.is_held(2, 1));
 }
 
 /// The orders and reports for these groups do not fit into one message.

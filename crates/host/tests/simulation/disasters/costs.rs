@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use assert_matches::assert_matches;
 use oarlock_host::Error;
 use oarlock_host::raftnode::LogStore;
 use oarlock_host::raftnode::wal::testing::Unsynced;
@@ -49,7 +50,7 @@ fn a_journaled_removal_resumes_after_a_power_cut() {
     site.start(1);
     assert!(site.host(1).machines().shards.lock().is_empty(), "it runs again (H4)");
     site.until("it is destroyed", |it| it.host(1).status().removals == 0);
-    assert!(matches!(site.host(1).create(CREATED, [1]), Err(Error::Removed { .. })));
+    assert_matches!(site.host(1).create(CREATED, [1]), Err(Error::Removed { .. }));
 }
 
 /// The journal's first index and size, as they would be after a power cut.

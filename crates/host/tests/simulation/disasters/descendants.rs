@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use assert_matches::assert_matches;
 use oarlock_host::raftnode::wal::testing::SimDisk;
 use oarlock_host::{Error, Obstacle, host_of};
 
@@ -40,7 +41,8 @@ fn an_ancestor_that_lacks_a_split_is_refused_however_many_splits_lie_between() {
             matches!(&outcome, Err(Error::NotRescued { groups }) if *groups == refused),
             "{outcome:?} (H18)"
         );
-        assert!(site.leader(1).is_none() && keys(&site, 4) == [57]);
+        assert_matches!(site.leader(1), None);
+        assert_eq!(keys(&site, 4), [57]);
     }
 }
 
@@ -140,7 +142,7 @@ fn a_refused_group_does_not_block_other_groups_from_rejoining() {
     for host in 1..=3 {
         site.start(host);
     }
-    assert!(matches!(site.rescue(1), Err(Error::NotRescued { groups }) if groups.len() == 1));
+    assert_matches!(site.rescue(1), Err(Error::NotRescued { groups }) if groups.len() == 1);
     assert_eq!(site.voters(1), [1, 2, 3].into());
 }
 
@@ -152,7 +154,7 @@ fn a_group_whose_majority_needs_a_member_that_is_down_is_refused_by_name() {
     site.start(2);
     let refused = [(1, Obstacle::Down { host: 2 })];
     assert_eq!(site.plan(3).expect("both answer").refused, refused, "(H17)");
-    assert!(matches!(site.rescue(3), Err(Error::NotRescued { groups }) if groups == refused));
+    assert_matches!(site.rescue(3), Err(Error::NotRescued { groups }) if groups == refused);
     site.host(2).remove(1).expect("it exists");
     site.rescue(3).expect("nothing is in the way");
     site.command(3, 1, &[7]);

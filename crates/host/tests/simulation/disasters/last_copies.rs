@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use oarlock_host::raftnode::membership::{Change, ChangeRequest, Member};
 use oarlock_host::raftnode::wal::testing::Unsynced;
 use oarlock_host::{Awaited, Error, Obstacle};
@@ -234,7 +235,7 @@ fn a_rescue_names_and_keeps_a_removed_member_that_has_the_last_copy() {
     // The rescue of this group records host 1 as lost.
     let mut other = Shard { range: 200..300, keys: [].into() };
     site.host(2).restore(9, [1, 2], 0, &mut other).expect("it is new");
-    assert!(matches!(site.host(2).discard_unapplied(9), Err(Error::NotRemoved { group: 9 })));
+    assert_matches!(site.host(2).discard_unapplied(9), Err(Error::NotRemoved { group: 9 }));
     site.steps(LONG);
     let (outcome, refused) = (site.rescue(2), [(PARENT, Obstacle::Leaving { host: 2 })]);
     assert!(
@@ -245,7 +246,9 @@ fn a_rescue_names_and_keeps_a_removed_member_that_has_the_last_copy() {
     let [waiting] = &site.host(2).removed_members()[..] else {
         panic!("the last copy is gone (H18)")
     };
-    assert!(waiting.unapplied > Some(0) && site.leader(9).is_some() && keys(&site, 2) == [KEY]);
+    assert!(waiting.unapplied > Some(0), "{waiting:?}");
+    assert!(site.leader(9).is_some());
+    assert_eq!(keys(&site, 2), [KEY]);
     site.host(2).discard_unapplied(PARENT).expect("it waits");
     site.until("it is destroyed", |it| it.host(2).status().removals == 0);
 }

@@ -1,5 +1,6 @@
 //! Which hosts a rescue may name as lost, and what becomes of their ids.
 
+use assert_matches::assert_matches;
 use oarlock_host::{Error, Obstacle, Stayed};
 
 use super::cases::{backup, site};
@@ -66,7 +67,7 @@ fn lost_hosts_stop_even_if_the_survivor_does_not_list_them() {
     }
     for host in [2, 3] {
         site.until("it ends (H17)", |it| it.failure(host).is_some());
-        assert!(matches!(site.try_start(host), Err(Error::DeclaredLost { by: 1 })));
+        assert_matches!(site.try_start(host), Err(Error::DeclaredLost { by: 1 }));
     }
 }
 

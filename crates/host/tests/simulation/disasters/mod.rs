@@ -18,6 +18,7 @@ mod stalls;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use assert_matches::assert_matches;
 use fastrand::Rng;
 use oarlock_host::raftnode::wal::testing::Unsynced;
 use oarlock_host::raftnode::{Applied, Pending, ProposeError};
@@ -169,7 +170,7 @@ impl Run {
         self.site.partition(&[]);
         for &host in lost {
             self.until("a lost host ends (H17)", |it| it.site.failure(host).is_some());
-            assert!(matches!(self.site.try_start(host), Err(Error::DeclaredLost { .. })));
+            assert_matches!(self.site.try_start(host), Err(Error::DeclaredLost { .. }));
         }
         self.count("hosts that ended as lost", lost.len());
     }
