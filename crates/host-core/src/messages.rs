@@ -228,6 +228,7 @@ mod tests {
             report_from: Some(0),
             stage: Some(Stage::Rejoining.into()),
         };
+
         let report = Report {
             group: 7,
             member: 1,
@@ -245,6 +246,7 @@ mod tests {
             paused_at: 7,
             ..Report::default()
         };
+
         let answer = Answer {
             linked: vec![4],
             lost: vec![3],
@@ -254,6 +256,7 @@ mod tests {
             removed: [(6, 1)].into(),
             ..Answer::to(&request, Outcome::Done)
         };
+
         assert_eq!(
             request.into_message()[..],
             *b"\x0a\x1a\x09the-call\x10\x02\x1a\x01\x03\x22\x06\x08\x07\x10\x03\x18\x01\x28\x00\x30\x01"

@@ -18,12 +18,14 @@ fn acknowledged_writes_survive_any_crash_even_during_a_sweep() {
         let (log, mut work) = (create(&disk), Workload::new(seed, Model::new()));
         disk.record();
         let first = log.wal().first_index();
+
         // Run until a sweep has copied the first entries of group 1, and freed their segment.
         while log.wal().first_index() == first || log.stats().sweeps < 7 {
             work.step(&log).expect("no fault");
             disk.note(format!("{} {}", work.acknowledged, work.history.len()));
             assert!(work.history.len() < 2000, "seed {seed}: nothing was freed");
         }
+
         let mut states = 0;
         for point in disk.crash_points() {
             let note = point.notes.last().map_or("0 1", String::as_str);
@@ -31,6 +33,7 @@ fn acknowledged_writes_survive_any_crash_even_during_a_sweep() {
                 note.split(' ').map(|it| it.parse().expect("noted")).collect();
             // The step in progress may have made one more change.
             let allowed = &work.history[numbers[0]..work.history.len().min(numbers[1] + 1)];
+
             for outcome in point.disk.outcomes(1) {
                 let context = format!("seed {seed}, after {} changes, {outcome:?}", point.changes);
                 let after = point.disk.after(outcome);
@@ -40,6 +43,7 @@ fn acknowledged_writes_survive_any_crash_even_during_a_sweep() {
                 let found =
                     contents(&log).unwrap_or_else(|error| panic!("G3: {context}: {error:?}"));
                 assert!(allowed.contains(&found), "G1: {context}");
+
                 states += 1;
                 if states % 8 == 0 {
                     sweep(&log);
@@ -52,6 +56,7 @@ fn acknowledged_writes_survive_any_crash_even_during_a_sweep() {
                 }
             }
         }
+
         assert!(states > 1000, "seed {seed}: only {states} states");
     }
 }

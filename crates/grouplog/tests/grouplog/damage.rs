@@ -182,9 +182,11 @@ fn malformed_records_cause_no_panic() {
         work.step(&log).expect("no fault");
     }
     log.sync().expect("no fault");
+
     let (source, mut refused) = (log.wal(), 0);
     let records = source.entries(1..source.last_index() + 1, u64::MAX).expect("all are there");
     let mark = source.snapshot().expect("swept");
+
     for seed in seeds(400) {
         let (mut random, mut records) = (fastrand::Rng::with_seed(seed), records.clone());
         let from = if seed % 4 == 0 { 0 } else { mark.index as usize };
@@ -195,15 +197,20 @@ fn malformed_records_cause_no_panic() {
         match seed % 5 {
             0 => data.truncate(place),
             1 => record.kind = random.u8(0..8),
-            2 => drop(data.splice(place..=place, [0xff; 9].into_iter().chain([1]))),
+            2 => {
+                let largest_varint = [0xff; 9].into_iter().chain([1]);
+                drop(data.splice(place..=place, largest_varint));
+            }
             _ => data[place] = random.u8(..),
         }
         record.data = data.into();
+
         let disk = SimDisk::new();
         let wal = wal::Options::new().vfs(Arc::new(disk.clone())).segment_size(8 * SEGMENT);
         let wal = wal.create(DIR, &source.metadata()).expect("new");
         let _ticket = wal.append(&Batch::of(&records).with_compact(mark.clone())).expect("it fits");
         wal.close().expect("no fault");
+
         let opened = options(&disk).open(DIR).map_err(LogError::from);
         match opened.and_then(|log| contents(&log)) {
             Ok(_) => {}
@@ -211,6 +218,7 @@ fn malformed_records_cause_no_panic() {
             Err(error) => panic!("seed {seed}: {error:?}"),
         }
     }
+
     assert!(refused > 100, "only {refused} were refused");
 }
 

@@ -42,17 +42,20 @@ fn a_killed_process_has_lost_nothing_of_a_thousand_groups() {
     if let Ok(dir) = env::var(WRITER) {
         return write(&dir);
     }
+
     let dir = tempfile::tempdir().expect("a directory");
     let log = options().create(dir.path()).expect("empty");
     for group in 1..=GROUPS {
         drop(log.create_group(group, 1).expect("new"));
     }
     log.close().expect("no fault");
+
     for seed in seeds(5) {
         let mut writer = Command::new(env::current_exe().expect("this program"));
         writer.args(["--exact", "kill::a_killed_process_has_lost_nothing_of_a_thousand_groups"]);
         let mut writer =
             writer.env(WRITER, dir.path()).stdout(Stdio::piped()).spawn().expect("starts");
+
         let mut kill_at = None;
         let mut durable = 0;
         for line in
@@ -69,8 +72,10 @@ fn a_killed_process_has_lost_nothing_of_a_thousand_groups() {
                 writer.kill().expect("it runs");
             }
         }
+
         let status = writer.wait().expect("it has ended");
         assert!(status.code().is_none(), "seed {seed}: it was not killed: {status}");
+
         let log = options().threads(false).open(dir.path()).expect("G1: it opens");
         for group in 1..=GROUPS {
             let store = log.open_group(group).expect("G1: it is there");

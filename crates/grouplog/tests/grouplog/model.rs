@@ -66,6 +66,7 @@ impl Workload {
     pub(crate) fn step(&mut self, log: &GroupLog) -> Result<(), LogError> {
         let (group, mut model) = (self.random.u64(1..=GROUPS), self.model().clone());
         let member = model.entry(group).or_insert(Member { id: 0, log: None });
+
         match (self.random.u8(0..100), &mut member.log) {
             (0..15, _) => {
                 log.sync()?;
@@ -100,6 +101,7 @@ impl Workload {
             }
             (_, Some((state, entries))) => self.append(log.open_group(group)?, state, entries)?,
         }
+
         self.history.push(model);
         Ok(())
     }
@@ -114,6 +116,7 @@ impl Workload {
         let (mut term, mut commit) = (state.hard_state.term.max(1), state.hard_state.commit);
         let mut first = state.last_index + 1;
         let mut batch = LogBatch::default();
+
         match random.u8(0..12) {
             0 if group > 2 => {
                 (term, commit) = (term + 1, commit + random.u64(1..9));
@@ -124,6 +127,7 @@ impl Workload {
             3 => batch.metadata = Some(vec![random.u8(..); random.usize(..40)].into()),
             _ => {}
         }
+
         let longest = if group <= 2 { 60 } else { 2500 };
         let mut entries = Vec::new();
         for index in first..first + random.u64(1..5) {
@@ -132,11 +136,13 @@ impl Workload {
         }
         held.retain(|entry| entry.index < first);
         held.extend(entries.iter().cloned());
+
         commit = random.u64(commit..first + entries.len() as u64);
         if group > 2 || (group == 2 && random.u8(0..8) == 0) {
             batch.compact =
                 held.iter().find(|it| it.index == commit).map(|it| mark(it.index, it.term));
         }
+
         let batch = LogBatch {
             entries: &entries,
             hard_state: Some(hard_state(term, group, commit)),
@@ -163,6 +169,7 @@ fn random_work_reads_back_across_sweeps_restarts_and_power_cuts() {
         let mut disk = wal::testing::SimDisk::new();
         let (mut log, mut work) = (crate::create(&disk), Workload::new(seed, Model::new()));
         let mut sweeps = 0;
+
         for step in 0..2500 {
             work.step(&log).unwrap_or_else(|error| panic!("seed {seed}, step {step}: {error:?}"));
             if step % 25 == 0 {
@@ -172,6 +179,7 @@ fn random_work_reads_back_across_sweeps_restarts_and_power_cuts() {
                     "G2: seed {seed}, step {step}"
                 );
             }
+
             if work.random.u8(0..150) == 0 {
                 sweeps += log.stats().sweeps;
                 let outcomes = disk.outcomes(2);
@@ -179,6 +187,7 @@ fn random_work_reads_back_across_sweeps_restarts_and_power_cuts() {
                 let opened = crate::options(&disk).open(crate::DIR);
                 log = opened
                     .unwrap_or_else(|error| panic!("G3: seed {seed}, step {step}: {error:?}"));
+
                 let found =
                     contents(&log).unwrap_or_else(|error| panic!("G3: seed {seed}: {error:?}"));
                 assert!(
@@ -188,6 +197,7 @@ fn random_work_reads_back_across_sweeps_restarts_and_power_cuts() {
                 (work.history, work.acknowledged) = (vec![found], 0);
             }
         }
+
         assert!(sweeps > 10, "seed {seed}: only {sweeps} sweeps");
     }
 }

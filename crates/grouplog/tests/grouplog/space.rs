@@ -73,6 +73,7 @@ fn a_full_disk_refuses_entries_and_is_freed_by_a_release_also_after_a_restart() 
         let mut log = options(&disk).sweep_bytes(1 << 30).create(DIR).expect("an empty disk");
         disk.set_capacity(Some(10 * SEGMENT as usize));
         log.create_group(1, 1).expect("new");
+
         for _ in 0..3 {
             let (mut store, mut taken) = (log.open_group(1).expect("there"), 0);
             let refusal = loop {
@@ -89,6 +90,7 @@ fn a_full_disk_refuses_entries_and_is_freed_by_a_release_also_after_a_restart() 
                 sweep(&log);
             };
             assert!(is_full(&refusal) && taken > 150, "G5: after {taken}: {refusal:?}");
+
             compact(&mut store).and_then(|()| store.sync()).expect("G5: a release has space");
             if restarts {
                 log.close().expect("G5: closing needs no space");
@@ -133,6 +135,7 @@ fn a_full_disk_is_freed_although_many_groups_keep_entries_in_every_segment() {
     let mut stores: Vec<_> =
         (1..=12).map(|group| log.create_group(group, 1).expect("new")).collect();
     let (busy, hoarders) = stores.split_first_mut().expect("some");
+
     let mut fill = |busy: &mut GroupStore| {
         let round = |round: usize| {
             let pushed = push(busy, 1500).and_then(|()| push(&mut hoarders[round % 11], 100));
@@ -142,12 +145,14 @@ fn a_full_disk_is_freed_although_many_groups_keep_entries_in_every_segment() {
         (0..).map(round).take_while(Option::is_none).count()
     };
     assert!(fill(busy) > 400);
+
     // Nothing can be freed yet. Votes and futile sweeps must leave the space for later.
     for term in 1..2000 {
         let _ = busy
             .append(&LogBatch { hard_state: Some(hard_state(term, 1, 0)), ..LogBatch::default() });
         assert!(!log.sweep().expect("G5: no fault"), "G5: a sweep that frees nothing");
     }
+
     compact(busy).and_then(|()| busy.sync()).expect("G5: a release has space");
     let mut taken = 0;
     for _ in 0..60 {

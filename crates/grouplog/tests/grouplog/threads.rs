@@ -54,6 +54,7 @@ fn readers_and_writers_do_not_notice_sweeps() {
     let log = options.create(dir.path()).expect("empty");
     let mut stores: Vec<_> =
         (1..=4).map(|group| log.create_group(group, 1).expect("new")).collect();
+
     let (is_done, deadline) = (AtomicBool::new(false), Instant::now() + Duration::from_secs(120));
     thread::scope(|scope| {
         for store in &mut stores {
@@ -72,6 +73,7 @@ fn readers_and_writers_do_not_notice_sweeps() {
                 }
             });
         }
+
         // The first records belong to groups that never release, so only copies can free them.
         while (log.stats().sweeps < 15 || log.wal().first_index() < 100)
             && Instant::now() < deadline
@@ -81,6 +83,7 @@ fn readers_and_writers_do_not_notice_sweeps() {
         is_done.store(true, Relaxed);
     });
     assert!(Instant::now() < deadline, "the thread did not sweep: {:?}", log.stats());
+
     let before: Vec<_> = stores.iter().map(|store| all(store).expect("readable")).collect();
     log.close().expect("no fault");
     let log = options.open(dir.path()).expect("it opens");

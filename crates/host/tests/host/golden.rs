@@ -36,9 +36,10 @@ fn version_1_of_record_hello_and_cluster_ids_is_understood() {
         sites.builder(1).start_manual(sites.lists(1), Instant::now, connect).expect("it starts");
     assert_matches!(process.host().group(9), Err(Error::Removed { group: 9 }));
     let own = process.handler().hello(2);
-    assert_eq!(own[..15], *b"\x08\x01\x12\x14\x09birth-01\x10\x04");
+    let random_nonce = 15..24;
+    assert_eq!(own[..random_nonce.start], *b"\x08\x01\x12\x14\x09birth-01\x10\x04");
     assert_eq!(
-        own[24..],
+        own[random_nonce.end..],
         *b"\x1a\x14\x09birth-02\x10\x05\x19nonce-05\x22\x10nonce-03nonce-02\x40\x01"
     );
     let mut peer = PeerInfo::new(2, 0);
@@ -72,7 +73,8 @@ fn a_fork_interrupted_before_its_data_is_written_is_rolled_back() {
 #[test]
 fn an_added_host_is_read_from_the_record() {
     let sites = Sites::new(1);
-    plant(&sites, [RECORD, b"\x62\x0e\x08\x02\x12\x0a\x0a\x08http://h"].concat());
+    let added_host_2 = b"\x62\x0e\x08\x02\x12\x0a\x0a\x08http://h";
+    plant(&sites, [RECORD, added_host_2].concat());
     let connect = |identity| Arc::new(MemNetwork::new(1).endpoint(identity));
     let process =
         sites.builder(1).start_manual(sites.lists(1), Instant::now, connect).expect("it starts");
@@ -82,6 +84,7 @@ fn an_added_host_is_read_from_the_record() {
 #[test]
 fn a_record_of_a_later_version_is_refused() {
     let sites = Sites::new(1);
-    plant(&sites, [b"\x08\x03", &RECORD[2..]].concat());
+    let version_3 = b"\x08\x03";
+    plant(&sites, [version_3, &RECORD[version_3.len()..]].concat());
     assert_matches!(sites.builder(1).start(sites.lists(1)), Err(Error::Foreign));
 }

@@ -53,11 +53,13 @@ fn groups_keep_their_own_states_across_restarts_and_share_syncs_and_bundles() {
 fn create_is_idempotent_and_invalid_calls_get_typed_errors() {
     let sites = Sites::new(2);
     let host = sites.start(1);
+
     assert_matches!(host.create(0, [1]), Err(Error::ZeroId));
     assert_matches!(host.create(1, [0, 1]), Err(Error::ZeroId));
     assert_matches!(host.create(1, [2]), Err(Error::NotAFounder { group: 1 }));
     assert_matches!(host.create(1, [1, 3]), Err(Error::UnknownHost { host: 3 }));
     assert_matches!(host.group(1), Err(Error::NotFound { group: 1 }));
+
     std::thread::scope(|scope| {
         for _ in 0..4 {
             _ = scope.spawn(|| host.create(1, [1]).expect("one wins"));
@@ -65,16 +67,20 @@ fn create_is_idempotent_and_invalid_calls_get_typed_errors() {
     });
     assert_eq!(append(&host, 1, 5), 1);
     assert_eq!(host.create(1, [1, 1]).expect("it exists").vitals().leader, 1);
+
     assert_matches!(host.create(1, [1, 2]), Err(Error::OtherFounders { group: 1 }));
     assert_matches!(host.add_member(1, 1), Err(Error::HasMember { .. }));
     assert_matches!(host.add_member(1, 3), Err(Error::UnknownHost { host: 3 }));
+
     let by_hand = host.group(1).expect("it runs").add_voter(Member::new(2, [&sites.urls[1].1]));
     assert!(
         matches!(by_hand.wait(), Err(ChangeMembersError::PeerUrls(_))),
         "no host would start it"
     );
+
     host.shutdown();
     assert_matches!(host.create(2, [1]), Err(Error::Stopped));
+
     let start = |builder: HostBuilder| builder.start(sites.lists(1)).map(drop);
     assert_matches!(start(HostBuilder::new(1, sites.path(1))), Err(Error::UnknownHost { host: 1 }));
     assert_matches!(
@@ -84,6 +90,7 @@ fn create_is_idempotent_and_invalid_calls_get_typed_errors() {
     assert_matches!(start(sites.builder(1).hosts([(2, "10.0.0.2")])), Err(Error::Url(_)));
     let twice = sites.builder(1).hosts([(3, &sites.urls[1].1)]);
     assert_matches!(start(twice), Err(Error::SameUrl { hosts: [2, 3], .. }));
+
     start(sites.builder(1)).expect("the shutdown has freed directory and port");
 }
 
@@ -130,18 +137,22 @@ fn a_member_moves_to_another_host_and_back_as_a_new_one() {
     append(&hosts[0], 1, 5);
     sites.lists(4).set(1, Quirk::RefusesInvitation, true);
     hosts.push(sites.start(4));
+
     for (from, to) in [(3, 4), (4, 3)] {
         let node = hosts[0].group(1).expect("it runs");
         let on = |host| node.cluster().members().map(|it| it.id).find(|id| host_of(*id) == host);
         let add = || hosts[0].add_member(1, to).map(|adding| adding.wait());
         let added = wait_for("the member is added", || on(to).or_else(|| add().ok().and(None)));
+
         if to == 4 {
             wait_until("host 4 is asked", || sites.lists(4).has_shown(1, Quirk::RefusesInvitation));
             assert!(hosts[3].groups().is_empty());
             wait_until("it is counted", || hosts[3].status().deferrals > 0);
             sites.lists(4).set(1, Quirk::RefusesInvitation, false);
         }
+
         node.until_voter(added, PATIENCE).wait().expect("it catches up");
+
         let (removed, leaving) =
             (on(from).expect("a member"), hosts[from as usize - 1].group(1).expect("it runs"));
         wait_until("it is removed", || {
@@ -149,9 +160,11 @@ fn a_member_moves_to_another_host_and_back_as_a_new_one() {
         });
         wait_until("its data is destroyed", || sites.lists(from).has_destroyed(1));
         assert_matches!(leaving.end(), Some(NodeEnd::Removed));
+
         append(&hosts[to as usize - 1], 1, 6);
         assert_eq!(sites.lists(to).commands(1)[0], 5);
     }
+
     assert!(hosts[2].group_status(1).expect("it runs").group.member > 3);
 }
 
@@ -331,6 +344,7 @@ fn deleting_a_parent_reaches_an_offline_host_even_after_the_caller_is_lost() {
     let sites = Sites::new(3);
     let mut hosts = sites.found(1..=1, |it| it);
     append(&hosts[2], 1, 5);
+
     // Under load, host 3 usually stops with entries that it does not know to be committed (H13).
     let (away, parent) = (hosts.pop(), hosts[0].group(1).expect("it runs"));
     let stopping = std::thread::spawn(move || {
@@ -340,6 +354,7 @@ fn deleting_a_parent_reaches_an_offline_host_even_after_the_caller_is_lost() {
     while !stopping.is_finished() {
         let _ = parent.propose(vec![0; 8]).wait();
     }
+
     wait_until("it splits", || {
         let _ = leader(&hosts, 1).propose(split(2)).wait();
         hosts[0].group(1).expect("it runs").read_index().wait().is_ok() && hosts[0].group(2).is_ok()
@@ -347,14 +362,17 @@ fn deleting_a_parent_reaches_an_offline_host_even_after_the_caller_is_lost() {
     wait_until("the child has its leader's first entry, and two births", || {
         hosts[1].group(2).is_ok_and(|child| child.vitals().applied >= Group::FORK_INDEX + 3)
     });
+
     hosts[0].remove_everywhere(1, PATIENCE).wait().expect("two hosts run");
     assert!(hosts.iter().all(|host| host.group(1).is_err()));
     wait_until("it is destroyed", || (1..=2).all(|host| sites.lists(host).has_destroyed(1)));
+
     hosts.clear();
     let hosts = [2, 3].map(|host| sites.start(host));
     wait_until("host 3 has just the child (H15)", || hosts[1].groups() == [2]);
     append(&hosts[1], 2, 6);
     assert_eq!(sites.lists(3).commands(2)[0], 5);
+
     let absent = hosts[0].remove_everywhere(1, PATIENCE).wait();
     assert_matches!(absent, Err(Error::NotFound { group: 1 } | Error::Removed { group: 1 }));
 }

@@ -193,9 +193,11 @@ fn a_follower_that_hangs_keeps_one_snapshot_that_it_has_not_accepted() {
     let hosts = sites.found(1..=1, steady);
     wait_until("host 1 leads", || leader(&hosts, 1).transfer_leader(1).wait().is_ok());
     let [first, hung] = [0, 2].map(|host| hosts[host].group(1).expect("it runs"));
+
     sites.lists(3).set(1, Quirk::HangsInApply, true);
     append(&hosts[0], 1, 0);
     wait_until("it hangs", || sites.lists(3).has_shown(1, Quirk::HangsInApply));
+
     let files = || fs::read_dir(sites.path(3).join("snapshots/1-0")).map_or(0, Iterator::count);
     let attempt = |_: &u32| {
         // The entry may slip through before the pause begins or after it ends. Then no snapshot is needed.
@@ -212,10 +214,13 @@ fn a_follower_that_hangs_keeps_one_snapshot_that_it_has_not_accepted() {
         });
         is_refused()
     };
+
     assert_eq!((0..20).filter(attempt).take(3).count(), 3, "three snapshots are refused");
+
     let kept = files();
     sites.lists(3).set(1, Quirk::HangsInApply, false);
     assert_eq!(kept, 1, "(O47)");
+
     wait_until("it catches up", || sites.lists(3).commands(1) == sites.lists(1).commands(1));
 }
 
@@ -228,6 +233,7 @@ fn a_leader_replaces_its_damaged_snapshots_small_and_large() {
     }
     drop(hosts.pop());
     sites.lists(1).set(2, Quirk::IsLarge, true);
+
     for group in 1..=2 {
         wait_until("host 1 leads", || leader(&hosts, group).transfer_leader(1).wait().is_ok());
         append(&hosts[0], group, 6);
@@ -235,6 +241,7 @@ fn a_leader_replaces_its_damaged_snapshots_small_and_large() {
             let index = node.read_index().wait().expect("a majority runs");
             node.compact_log(index, PATIENCE).wait().expect("it has room");
         }
+
         for file in
             fs::read_dir(sites.path(1).join(format!("snapshots/{group}-0"))).expect("it exists")
         {
@@ -245,6 +252,7 @@ fn a_leader_replaces_its_damaged_snapshots_small_and_large() {
             fs::write(path, bytes).expect("it is writable");
         }
     }
+
     let _late = sites.start_steady(3);
     wait_until("it gets new snapshots (O48)", || {
         (1..=2).all(|group| sites.lists(3).commands(group).contains(&6))

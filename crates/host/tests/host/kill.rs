@@ -33,6 +33,7 @@ fn serve(settings: &str) {
         .request_timeout(40 * heartbeat)
         .snapshot_count(15)
         .snapshot_catchup_entries(3);
+
     let builder = HostBuilder::new(settings[0].parse().expect("an id"), settings[1])
         .hosts((1..).zip(settings[2..].iter().copied()));
     let host =
@@ -40,14 +41,17 @@ fn serve(settings: &str) {
     for group in 1..=groups() {
         drop(host.create(group, 1..=3).expect("it is founded"));
     }
+
     let (sender, requests) = channel();
     thread::spawn(move || {
         io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
     });
+
     let (mut appends, mut reads) = (Vec::new(), Vec::new());
     let answer = |call: u64, text: &str| {
         writeln!(io::stdout(), "\n= {call} {text}").expect("the test listens");
     };
+
     loop {
         match requests
             .try_recv()
@@ -70,12 +74,14 @@ fn serve(settings: &str) {
             Err(TryRecvError::Empty) => thread::sleep(Duration::from_millis(2)),
             _ => return,
         }
+
         for (call, append) in appends.extract_if(.., |(_, it)| it.is_ready()) {
             match append.wait() {
                 Ok(applied) => answer(call, &applied.output.to_string()),
                 Err(error) => answer(call, if error.is_definite() { "refused" } else { "unknown" }),
             }
         }
+
         for (call, group, is_list, read) in reads.extract_if(.., |(.., it)| it.is_ready()) {
             let commands = host.machines().commands(group);
             match read.wait() {
@@ -86,6 +92,7 @@ fn serve(settings: &str) {
                 Err(_) => answer(call, "refused"),
             }
         }
+
         assert_eq!(host.wait_failure(Duration::ZERO).map(|it| it.to_string()), None);
     }
 }
@@ -216,12 +223,14 @@ fn hosts_that_are_killed_lose_no_write_of_any_group() {
     if let Ok(settings) = env::var(HOST) {
         return serve(&settings);
     }
+
     let (processes, calls, waiting) = Default::default();
     let (sites, began, random) = (Sites::new(3), Instant::now(), fastrand::Rng::with_seed(1));
     let mut run = Run { sites, processes, answers: channel(), began, calls, waiting, random };
     for host in 1..=3 {
         run.start(host);
     }
+
     run.load(3);
     for victims in [&[1][..], &[1, 2, 3], &[2], &[1, 2, 3]] {
         for host in victims.iter() {
@@ -235,10 +244,12 @@ fn hosts_that_are_killed_lose_no_write_of_any_group() {
         }
         run.load(3);
     }
+
     run.list(1); // waits for the calls in flight
     let lists = run.list(2);
     assert_eq!(lists.len() as u64, groups());
     assert!(run.list(1) == lists && run.list(3) == lists, "the hosts differ");
+
     let mut histories = BTreeMap::<u64, Vec<ListCall>>::new();
     for (group, call) in run.calls {
         histories.entry(group).or_default().push(call);

@@ -20,6 +20,7 @@ fn one_call_drains_a_host_under_load_and_says_when_its_data_is_gone() {
     let mut hosts = sites.found(1..=12, change);
     hosts.push(change(sites.builder(4)).start(sites.lists(4)).expect("it starts"));
     sites.lists(3).set(12, Quirk::FailsToDestroy, true);
+
     let is_done = AtomicBool::new(false);
     let written = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -29,6 +30,7 @@ fn one_call_drains_a_host_under_load_and_says_when_its_data_is_gone() {
                 count + 1_u64
             })
         });
+
         let first = hosts[2].drain(3, |_| vec![4], PATIENCE);
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             wait_until("only one member's data is left", || {
@@ -38,6 +40,7 @@ fn one_call_drains_a_host_under_load_and_says_when_its_data_is_gone() {
         }));
         is_done.store(true, Relaxed);
         ended.expect("the members have moved");
+
         let second = hosts[2].drain(3, |_| vec![4], PATIENCE);
         let Err(Error::NotDrained { stayed, .. }) = first.wait() else { panic!("(H22)") };
         assert!(matches!(stayed[..], [(12, Stayed::NotDestroyed)]), "{stayed:?}");
@@ -45,6 +48,7 @@ fn one_call_drains_a_host_under_load_and_says_when_its_data_is_gone() {
         second.wait().expect("nothing is left");
         writer.join().expect("it has written")
     });
+
     assert!((1..=12).all(|group| sites.lists(3).has_destroyed(group)));
     drop(hosts.remove(2));
     wait_until("the new host has every write", || {

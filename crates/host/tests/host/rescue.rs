@@ -201,17 +201,20 @@ fn the_encoding_of_lost_hosts_restores_and_hold_marks_is_stable() {
         store.append(&batch).and_then(|()| store.sync()).expect("no fault");
         metadata
     };
+
     start(sites.builder(1)).expect("it starts").host().create(7, [1]).expect("it is founded");
-    metadata(0, b"\xa2\x01\x01\x02\xa8\x01\x03");
+    let lost_2_and_declared_lost_by_3 = b"\xa2\x01\x01\x02\xa8\x01\x03";
+    metadata(0, lost_2_and_declared_lost_by_3);
     assert_matches!(start(sites.builder(1)), Err(Error::DeclaredLost { by: 3 }));
+
     let process = start(sites.builder(1).restore_directory("x")).expect("it starts");
-    assert!(
-        process
-            .handler()
-            .hello(2)
-            .ends_with(b"\x2a\x01\x02\x30\x02\x39\x9d\xdf\xb4\x88\x08\xb6\xbb\xe4\x40\x01")
-    );
+    let lost_stage_and_restore_id =
+        b"\x2a\x01\x02\x30\x02\x39\x9d\xdf\xb4\x88\x08\xb6\xbb\xe4\x40\x01";
+    assert!(process.handler().hello(2).ends_with(lost_stage_and_restore_id));
+
     drop(process);
-    assert!(metadata(0, b"").ends_with(b"\xa2\x01\x01\x02\xb2\x01\x01x\xb8\x01\x02\xc0\x01\x01"));
-    assert!(metadata(7, b"").ends_with(b"\xa0\x06\x05"));
+    let lost_restore_stage_and_has_marks = b"\xa2\x01\x01\x02\xb2\x01\x01x\xb8\x01\x02\xc0\x01\x01";
+    assert!(metadata(0, b"").ends_with(lost_restore_stage_and_has_marks));
+    let mark_of_a_copy = b"\xa0\x06\x05";
+    assert!(metadata(7, b"").ends_with(mark_of_a_copy));
 }

@@ -91,12 +91,14 @@ impl Unanswered {
     fn new(groups: u64) -> Self {
         let (sites, network, millis) =
             (Sites::new(2), MemNetwork::new(1), Arc::<AtomicU64>::default());
+
         let start = |id| {
             let (epoch, millis, mut transport) = (Instant::now(), Arc::clone(&millis), None);
             let log = log_options()
                 .wal(wal::Options::new().vfs(Arc::new(SimDisk::new())).segment_size(1 << 20));
             let clock = move || epoch + Duration::from_millis(millis.load(Relaxed));
             let connect = |own| Arc::clone(transport.insert(Arc::new(network.endpoint(own))));
+
             let host = sites
                 .builder(id)
                 .log(log)
@@ -108,12 +110,14 @@ impl Unanswered {
             transport.expect("it has connected").start(host.handler());
             host
         };
+
         let mut this = Self { hosts: [1, 2].map(start), millis };
         wait_until("the hosts are linked", || {
             this.millis.fetch_add(50, Relaxed);
             this.work();
             this.hosts[0].host().status().linked == [2]
         });
+
         // The clock stands still, and the hellos are answered.
         let is_greeted = |host: &mut ManualHost<Lists>, group| {
             let status = host.host().group(group).expect("it runs").request_status();

@@ -20,6 +20,7 @@ fn a_lagging_host_applies_several_splits_without_a_snapshot() {
         }
     }
     append(&hosts[0], 1, 5);
+
     hosts.pop();
     for parent in 1..=3 {
         wait_until("it splits", || {
@@ -30,8 +31,10 @@ fn a_lagging_host_applies_several_splits_without_a_snapshot() {
         });
         append(&hosts[0], parent + 1, parent);
     }
+
     hosts.push(sites.start(3));
     wait_until("host 3 has split", || hosts[2].groups() == [1, 2, 3, 4]);
+
     for _ in 0..2 {
         wait_asleep(&hosts);
         for (host, group) in hosts.iter().flat_map(|host| (1..=4).map(move |group| (host, group))) {
@@ -40,6 +43,7 @@ fn a_lagging_host_applies_several_splits_without_a_snapshot() {
             commands.dedup();
             assert_eq!(commands, [5, 1, 2, 3][..group as usize]);
         }
+
         // The splits are applied again, and change nothing.
         hosts.clear();
         hosts.extend((1..=3).map(|host| sites.start(host)));
@@ -179,8 +183,10 @@ fn record(sites: &Sites) -> Vec<u8> {
 /// Rewrites the record as a release without a journal does: with version 1, and without field 13.
 fn rewrite_as_without_a_journal(sites: &Sites) {
     let record = record(sites);
-    let fields = record[2..].strip_suffix(b"\x68\x01").expect("it has the mark");
-    let metadata = Some([b"\x08\x01", fields].concat().into());
+    let version_1 = b"\x08\x01";
+    let has_journal = b"\x68\x01";
+    let fields = record[version_1.len()..].strip_suffix(has_journal).expect("it has the mark");
+    let metadata = Some([version_1, fields].concat().into());
     let log = crate::support::log_options().open(sites.path(1).join("log")).expect("it opens");
     let mut store = log.open_group(0).expect("it exists");
     store

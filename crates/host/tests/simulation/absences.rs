@@ -59,6 +59,7 @@ fn delete(fleet: &mut Fleet, hosts: &[u32], group: u64) {
 fn split_without_one(fleet: &mut Fleet, tail: Tail, random: &mut Rng) -> (u32, [u32; 2]) {
     let (leader, followers) = hold_followers(fleet, &HOSTS);
     let mut commands = vec![8; random.usize(1..=12)];
+
     let (away, others) = if tail == Tail::Overwritten {
         fleet.partition(&[leader]);
         let node = fleet.node(leader, PARENT).expect("it runs");
@@ -74,12 +75,14 @@ fn split_without_one(fleet: &mut Fleet, tail: Tail, random: &mut Rng) -> (u32, [
         commit(fleet, leader, PARENT, &commands);
         (followers[0], [leader, followers[1]])
     };
+
     fleet.stop(away);
     fleet.held.clear();
     fleet.partition(&[]);
     if tail == Tail::OfEarlierTerm {
         fleet.start(&others);
     }
+
     write(fleet, others[0], PARENT, "the majority serves");
     if !commands.contains(&CHILD) {
         commit(fleet, others[0], PARENT, &[CHILD]);

@@ -42,10 +42,12 @@ impl World {
         let Some(leader) = self.leader(parent) else { return };
         let (leading, cluster) = (host_of(leader.id()), leader.cluster());
         let Some(key) = self.dividing_key(parent) else { return };
+
         let mut followers: Vec<_> = cluster.voters().map(|voter| host_of(voter.id)).collect();
         let mut spare = followers.len().saturating_sub(1) / 2;
         followers.retain(|host| *host != leading && self.sites.contains_key(host));
         self.random.shuffle(&mut followers);
+
         self.lists.0.lock().splits.await_next(parent);
         let mut silent = None;
         for host in followers {
@@ -65,12 +67,14 @@ impl World {
                 _ => {}
             }
         }
+
         if self.random.u8(..10) == 0 {
             self.spoil_fork(leading, parent);
         }
         if self.random.u8(..4) > 0 {
             self.network.0.lock().congested.insert(group_at(family_of(parent), key));
         }
+
         self.propose_split(leading, parent, key);
         self.schedule_aftermath(parent, leading, silent);
     }
@@ -170,10 +174,12 @@ impl World {
             | Event::MoveOff { group, .. }
             | Event::Delete(group) => group,
         };
+
         let hosts = self.hosts_of(group);
         let Some(&id) = self.random.choice(&hosts) else {
             return self.schedule(200..400, event);
         };
+
         match event {
             Event::Write(_) => self.call_at((id, group), group / KEYS, true),
             Event::Compact(_) => {

@@ -78,6 +78,7 @@ fn slow_workers_do_not_make_a_write_take_more_messages() {
     let (first_terms, far) = (terms(), *fleet.clock.lock() + STEP * 100 * PATIENCE);
     let propose = |leader: &NodeHandle<u64>| leader.propose_by(encode(ORIGINAL, 7), far);
     let mut calls: Vec<_> = leaders.iter().map(propose).collect();
+
     // Runs the given number of writes in each group, and returns the messages per write.
     let mut run = |fleet: &mut Fleet, rounds: u64| {
         let sent = |fleet: &Fleet| HOSTS.map(|it| fleet.host(it).status().rows_sent).iter().sum();
@@ -94,12 +95,14 @@ fn slow_workers_do_not_make_a_write_take_more_messages() {
         }
         panic!("only {writes} writes (H25)");
     };
+
     for pause in [2, 8] {
         fleet.worker_pause = Some(pause);
         run(&mut fleet, 3);
         let messages = run(&mut fleet, 4);
         assert!(messages <= 5.0, "{messages} messages for a write, with pauses of {pause} (H25)");
     }
+
     assert_eq!(terms(), first_terms);
     fleet.worker_pause = None;
     until_all_sleep(&mut fleet);
@@ -111,6 +114,7 @@ fn one_slow_round_trip_does_not_delay_the_last_commit_beyond_an_election_timeout
     let (mut fleet, leaders) = asleep(1);
     let followers = followers(&fleet, &leaders[0]);
     write(&mut fleet, &leaders, 2);
+
     // Two entries wait for the followers, which then acknowledge them one after the other.
     let (leader, mut paused) = (host_of(leaders[0].id()), BTreeMap::new());
     let first = leaders[0].propose(encode(ORIGINAL, 7));
@@ -119,11 +123,13 @@ fn one_slow_round_trip_does_not_delay_the_last_commit_beyond_an_election_timeout
     for process in fleet.processes.values() {
         _ = process.pass();
     }
+
     let last = leaders[0].propose(encode(ORIGINAL, 7));
     fleet.processes[&leader].pass();
     for process in fleet.processes.values_mut() {
         _ = process.write();
     }
+
     paused.extend(
         HOSTS.iter().filter(|it| **it != leader).flat_map(|it| fleet.processes.remove_entry(it)),
     );
@@ -131,11 +137,13 @@ fn one_slow_round_trip_does_not_delay_the_last_commit_beyond_an_election_timeout
         _ = process.sync();
     }
     fleet.steps(TIMEOUT - 2 * TICK);
+
     for process in paused.values_mut() {
         _ = process.sync();
     }
     fleet.step();
     assert_eq!((first.is_ready(), last.is_ready()), (true, false));
+
     fleet.processes.append(&mut paused);
     fleet.steps(TIMEOUT);
     let index = last.wait().expect("all have it").index;

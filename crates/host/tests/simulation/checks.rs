@@ -11,6 +11,7 @@ use crate::world::{World, open_log};
 impl World {
     pub(crate) fn check_step(&mut self) {
         self.check_splits();
+
         let (host, group) = self.any_place();
         let status = self.host(host).map(|it| it.group_status(group));
         if let Some(Err(Error::Down { source, .. })) = &status
@@ -20,12 +21,14 @@ impl World {
         {
             panic!("the data of group {group} does not fit its log on host {host}: {source:?}");
         }
+
         if let Some(Ok(status)) = status {
             if status.vitals.role == Role::Leader {
                 let leader =
                     self.leaders.entry((group, status.vitals.term)).or_insert(status.group.member);
                 assert_eq!(*leader, status.group.member, "group {group} has two leaders in a term");
             }
+
             match status.end.as_ref().and_then(|end| end.error()) {
                 None => {}
                 Some(NodeError::Log(_) | NodeError::Snapshot(_) | NodeError::Restore { .. })
@@ -40,6 +43,7 @@ impl World {
                 Some(error) => panic!("group {group} has ended on host {host}: {error:?}"),
             }
         }
+
         let observed = &mut *self.lists.0.lock();
         for (group, member) in observed.destroyed.difference(&observed.removed) {
             assert!(

@@ -71,6 +71,7 @@ impl World {
             Answer::Read(pending, _) => pending.is_ready(),
         };
         let answered: Vec<_> = self.clients.waiting.extract_if(.., is_ready).collect();
+
         for (place @ (host, group), key, mut call, answer) in answered {
             let (what, len) = match answer {
                 Answer::Append(pending) => match pending.wait() {
@@ -96,6 +97,7 @@ impl World {
                     ("answered reads", Some(len))
                 }
             };
+
             // Order the answer before the calls of the next step.
             call.answered = len.map(|len| (self.now - Duration::from_nanos(1), len));
             self.count(what, 1);

@@ -29,6 +29,7 @@ impl World {
             false => path.starts_with("/data/snapshots"),
         };
         let Some(rot) = damaged.rot(self.random.u64(..), which) else { return };
+
         let mut affected = BTreeSet::new();
         if in_log {
             match open_log(&damaged) {
@@ -39,6 +40,7 @@ impl World {
                 ) => return self.count("damage that refused a start", 1),
                 Err(error) => panic!("{rot:?} is not named as damage: {error:?} (G4)"),
             }
+
             if affected.contains(&0) {
                 let (network, now) = (Network::new(self.random.fork()), Instant::now());
                 let started = (self.builder(host, &damaged).log(log_options(&damaged, None)))
@@ -55,6 +57,7 @@ impl World {
             let is_in = |group: &u64| rot.path.to_string_lossy().contains(&format!("s/{group}-"));
             affected.extend(self.groups().into_iter().filter(is_in));
         }
+
         let ended = self.run_alone(host, &damaged);
         for (group, error) in &ended {
             assert!(affected.contains(group), "{rot:?} has ended another group, {group}: {error}");

@@ -163,12 +163,14 @@ impl Fleet {
         for process in self.processes.values() {
             process.tick();
         }
+
         let is_turn = |pause| self.now.as_nanos().is_multiple_of((STEP * pause).as_nanos());
         if self.worker_pause.is_some_and(is_turn) {
             for process in self.processes.values() {
                 _ = process.pass();
             }
         }
+
         // Exchange messages several times per step, since each step costs ticks and beats.
         for _ in 0..4 {
             self.network.step(self.now, |_| true);
@@ -187,6 +189,7 @@ impl Fleet {
                 break;
             }
         }
+
         assert_eq!(self.ledger.lock().violations, [""; 0]);
     }
 

@@ -88,12 +88,14 @@ pub(crate) fn delete_parent(seed: u64) -> Seen {
     let (mut fleet, mut seen) = (founded(&hosts, seed), Seen::new());
     let (first, mut others) = hold_followers(&mut fleet, &hosts);
     random.shuffle(&mut others);
+
     if random.bool() {
         fleet.partition(&others[1..]);
         seen.insert("hosts that lack the split", 1);
     }
     let is_cut_off = random.bool();
     split(&mut fleet, first, is_cut_off);
+
     if is_cut_off || random.bool() {
         for host in hosts.iter() {
             fleet.host(*host).remove(PARENT).expect("it exists");
@@ -106,6 +108,7 @@ pub(crate) fn delete_parent(seed: u64) -> Seen {
         removed.wait().expect("no host fails");
         seen.insert("deletions by one call", 1);
     }
+
     fleet.partition(&[]);
     let lost_at = if random.bool() { 0 } else { random.u32(..100) };
     for step in 0..120 {
@@ -117,6 +120,7 @@ pub(crate) fn delete_parent(seed: u64) -> Seen {
         }
         fleet.step();
     }
+
     assert_child_outlives(&mut fleet, first, &others);
     seen
 }

@@ -33,12 +33,14 @@ impl World {
     pub(crate) fn replace_lost_host(&mut self, lost: u32) {
         self.check_second_absence();
         self.check_majorities();
+
         // A rescue touches no group that has a majority, so a needless call must do no harm.
         let is_worried = self.random.u8(..4) == 0;
         let mut rescued = BTreeSet::new();
         if is_worried || !self.within(PATIENCE / 2, Self::has_leaders) {
             self.rescue(lost, &mut rescued);
         }
+
         let new = self.add_host();
         let overdue = self.now + RECOVERY * 2 / 3;
         self.settle(|world| {
@@ -53,6 +55,7 @@ impl World {
                     }
                 }
             }
+
             if !world.within(PATIENCE, Self::has_leaders) {
                 world.check_majorities();
                 let refusal = world.rescue(lost, &mut rescued);
@@ -60,6 +63,7 @@ impl World {
             }
             world.drain_lost_host(lost).or_else(|| world.grow(&rescued, new))
         });
+
         self.remove_host(lost);
     }
 

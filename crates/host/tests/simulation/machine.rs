@@ -159,6 +159,7 @@ impl Machines for Lists {
         if observed.broken.contains(&place) {
             return Err(MACHINE_FAULT.into());
         }
+
         let keeps_own_data = observed.kinds.keeps_own_data(group.id);
         let stored =
             observed.store(place.0).current.get(&group.id).filter(|it| it.applied > 0).cloned();
@@ -170,6 +171,7 @@ impl Machines for Lists {
         if keeps_own_data && state.applied == 0 {
             observed.store(place.0).commit(vec![(group.id, Change::Replace(state.clone()))]);
         }
+
         observed.reserved.retain(|(of, _)| *of != place || state.applied == 0);
         describe(&group, &state.keys);
         observed.witness(group.id).state(group.member, state.applied, state.digest);
@@ -180,6 +182,7 @@ impl Machines for Lists {
             observed.witness(group.id).violation("a member that was destroyed has returned (H4)");
         }
         observed.with_data.insert((group.id, group.member));
+
         let is_large = observed.kinds.large >> family_of(group.id) & 1 == 1;
         let padding = if is_large { &PADDING[..] } else { &[] };
         let (members, voters) = Default::default();
@@ -296,11 +299,13 @@ impl List {
             self.commit(Change::Index(entry.index), None);
             return Ok(());
         }
+
         self.lists.0.lock().splits.reach(self.group.id, child, entry, &self.members);
         self.lists
             .0
             .lock()
             .note_voters((child, 0), Voters { version: (0, 0), ..self.voters.clone() });
+
         let fails = self.lists.0.lock().failing_forks.contains(&self.place);
         let lower = Change::Replace(self.state(|it| it.part(entry.index, keys.start..key)));
         let upper = Change::Replace(self.state(|it| it.part(Group::FORK_INDEX, key..keys.end)));
@@ -316,6 +321,7 @@ impl List {
             }
             self.lists.open(group).inspect(|machine| machine.commit(upper, None))
         });
+
         self.lists.0.lock().count(match (&forked, is_made) {
             (Ok(_), true) => "forks",
             (Ok(_), false) => "forks that changed nothing",
@@ -327,6 +333,7 @@ impl List {
             (Err(_), false) => "forks that did not begin",
         });
         assert_eq!(forked?, is_made);
+
         self.lists.0.lock().splits.applied.insert((self.place.0, child));
         self.commit(lower, None);
         self.sync_bounds();
@@ -381,6 +388,7 @@ impl StateMachine for List {
             bytes.strip_suffix(self.padding).unwrap_or_default().chunks_exact(8).map(word);
         let [digest, start, end] = [(); 3].map(|()| words.next().unwrap_or(0));
         let state = State::new(at.index, start..end, words);
+
         {
             let observed = &mut *self.lists.0.lock();
             if digest != state.digest || state.keys.is_empty() {
@@ -400,6 +408,7 @@ impl StateMachine for List {
             }
             observed.reserved.retain(|(of, _)| *of != self.place);
         }
+
         describe(&self.group, &state.keys);
         self.commit(Change::Replace(state), None);
         self.sync_bounds();

@@ -151,6 +151,7 @@ fn hosts_lose_nothing_whatever_fails() {
         "wiped hosts that ended",
         "writes to the wrong range",
     ];
+
     assert_covers(FAULT_SEEDS, &[177], World::run, &expected);
 }
 

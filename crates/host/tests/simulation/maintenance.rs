@@ -107,6 +107,7 @@ fn a_drain_reports_each_remaining_group_with_a_reason() {
     fleet.stop(5);
     fleet.add(1, 4, 5);
     fleet.steps(60);
+
     let targets = |group| match group {
         1 => vec![1, 3, 9],
         5 => vec![5],
@@ -114,6 +115,7 @@ fn a_drain_reports_each_remaining_group_with_a_reason() {
     };
     let replaced = fleet.host(3).drain(3, |_| Vec::new(), LONG);
     let call = fleet.host(3).drain(3, targets, Duration::from_secs(10));
+
     assert_eq!(stayed(&mut fleet, replaced).len(), 6);
     let left = stayed(&mut fleet, call);
     assert!(

@@ -65,6 +65,7 @@ impl World {
     pub(crate) fn has_majority(&self, group: u64) -> bool {
         let mut healthy = self.hosts();
         healthy.retain(|host| self.is_healthy(*host, group));
+
         let observed = self.lists.0.lock();
         let is_removed = |id| observed.removed.contains(&(group, id));
         let is_gone = |id| is_removed(id) && observed.destroyed.contains(&(group, id));
@@ -75,11 +76,13 @@ impl World {
             let counts = |id| healthy.contains(&host_of(id)) && !is_missing(id);
             2 * ids.iter().filter(|id| counts(**id)).count() > ids.len()
         };
+
         let views = observed.voters.range((group, 0)..(group + 1, 0));
         let Some((_, last)) = views.clone().max_by_key(|(_, voters)| voters.version) else {
             let founders = self.families[&group].iter().map(|host| u64::from(*host));
             return is_majority(&Vec::from_iter(founders), &|_| false);
         };
+
         let known = views
             .filter(|((_, id), _)| healthy.contains(&host_of(*id)) && !is_removed(*id))
             .max_by_key(|(_, voters)| voters.version);

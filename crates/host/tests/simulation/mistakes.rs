@@ -127,6 +127,7 @@ impl Run {
                 _ = self.fleet.wipe(spare);
             }
         }
+
         let wiped =
             [&[1][..], &[1], &[1], &[2], &[1, 3], &[1, 2], &FOUNDERS][self.random.usize(..7)];
         self.count("wiped majorities", wiped.len() > 1);
@@ -138,6 +139,7 @@ impl Run {
         self.set_aside.extend(wiped.iter().map(|host| (*host, self.fleet.wipe(*host))));
         self.fleet.start(&new);
         self.go_on(2, &[]);
+
         let is_changed = self.random.u8(..4) == 0;
         self.count("changed lists of founders", is_changed);
         let founders = if is_changed { &[1, 2, 3, 4][..] } else { &FOUNDERS };
@@ -158,10 +160,12 @@ impl Run {
                 }
             }
         }
+
         let apart = self.random.u32(5..35);
         self.go_on(apart, &new);
         self.fleet.partition(&[]);
         self.go_on(20, &new);
+
         for &host in wiped.iter().filter(|_| survivors.len() > 2 || !reachable.is_empty()) {
             self.until("the wiped host ends (H2)", |it| it.fleet.failure(host).is_some());
             assert_matches!(self.fleet.try_start(host), Err(Error::Wiped { .. }));

@@ -25,6 +25,7 @@ impl World {
         let (until, few) =
             (self.now + Duration::from_millis(self.random.u64(..3000)), self.random.u64(1..12));
         let pair = (u64::from(host), u64::from(other));
+
         match self.random.u8(..27) {
             0 | 1 => self.crash(host, until),
             2 => {
@@ -88,12 +89,14 @@ impl World {
             1 => site.disk.reboot(Unsynced::Lost),
             _ => site.disk.reboot(Unsynced::Random(seed)),
         };
+
         let own = site.set_aside.take();
         let is_own = own.is_none();
         (site.disk, site.idle_until) = (own.unwrap_or(next), until);
         if !is_own {
             return self.stop(host);
         }
+
         // Take the store first, so that the process commits nothing while it is dropped.
         let mut store = std::mem::take(self.lists.0.lock().store(host));
         let lost = store
@@ -101,6 +104,7 @@ impl World {
         self.stopped.retain(|(of, _)| *of != host);
         self.count("lost commits", lost as u64);
         self.lists.0.lock().reserved.retain(|((of, _), _)| *of != host);
+
         let site = self.site(host);
         let has_swept = site.process.as_ref().is_some_and(|it| it.log().stats().sweeps > 0);
         let checked = site.process.is_some().then(|| site.disk.fork());
@@ -109,6 +113,7 @@ impl World {
             self.check_disk(host, disk);
             self.count("crashes", 1);
         }
+
         self.stop(host);
         *self.lists.0.lock().store(host) = store;
         if let Some(disk) = checked.filter(|_| has_swept || self.random.u8(..8) == 0) {

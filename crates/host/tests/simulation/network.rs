@@ -155,6 +155,7 @@ impl Network {
     pub(crate) fn step(&self, now: Duration, is_running: impl Fn(u64) -> bool) {
         self.0.lock().now = now;
         let pairs: Vec<Pair> = self.0.lock().connections.keys().copied().collect();
+
         for pair @ (from, to) in pairs {
             let mut state = self.0.lock();
             let handler = |host| {
@@ -166,12 +167,14 @@ impl Network {
             };
             let (sender, receiver) = (handler(from), handler(to));
             let is_cut = state.cuts.contains(&pair) || state.cuts.contains(&(to, from));
+
             let State { connections, congested, holds_appends, bottlenecks, .. } = &mut *state;
             let connection = connections.get_mut(&pair).expect("none is removed");
             let dials = connection.since.is_none() && connection.redial_at <= now;
             let has_lost = sender.is_some()
                 && (dials || connection.since.is_some())
                 && std::mem::take(&mut connection.has_lost);
+
             if let Some(bottleneck) = bottlenecks.get_mut(&pair) {
                 connection.lanes[Lane::Append as usize].extend(bottleneck.transmit(now));
             }
@@ -185,6 +188,7 @@ impl Network {
                 it.due <= now && receiver.is_some() && !congested.contains(&it.group)
             });
             drop(state);
+
             // As over TCP, a refusal is reported before the loss.
             if let (Some(sender), Some(receiver)) = (&sender, &receiver)
                 && dials
@@ -193,6 +197,7 @@ impl Network {
                 self.dial(pair, &**sender, &**receiver);
             }
             sender.as_ref().filter(|_| has_lost).inspect(|sender| sender.unreachable(to));
+
             let Some(receiver) = receiver else { continue };
             for (_, Envelope { lane, head, payloads, .. }) in due {
                 receiver.receive(from, lane, head, payloads).expect("hosts send no faulty bundle");

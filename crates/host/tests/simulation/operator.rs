@@ -48,6 +48,7 @@ impl World {
         let (Some(host), Some(node)) = (self.host(id).cloned(), self.node(id, group)) else {
             return self.ensure(id, group);
         };
+
         // The last family keeps its members and keys, so that it can be deleted by its founders.
         let is_last = group == self.families.len() as u64;
         let cluster = node.cluster();
@@ -56,6 +57,7 @@ impl World {
             (self.random.choice(&members).copied().unwrap_or(0), Duration::from_secs(20));
         let (is_parent, splits) =
             (self.is_parent(group), self.lists.0.lock().splits.committed.len());
+
         match what {
             _ if self.deleted == Some(group) => self.ensure(id, group),
             0 if !is_last => _ = host.add_member(group, self.any_host()),
@@ -175,10 +177,12 @@ impl World {
                 Err(error) => panic!("{error:?}"),
             }
         }
+
         let changed: Vec<_> = self.changes.extract_if(.., |(_, it)| it.is_ready()).collect();
         for (what, change) in changed {
             self.count(what, change.wait().is_ok().into());
         }
+
         let ended: Vec<_> =
             self.operations.extract_if(.., |(_, pending)| pending.is_ready()).collect();
         for (what, pending) in ended {
@@ -215,6 +219,7 @@ impl World {
     /// Creates, restarts or removes a group on a host, as needed. A call may fail on a fault, or if it comes too early.
     pub(crate) fn ensure(&mut self, id: u32, group: u64) {
         let Some(host) = self.host(id) else { return };
+
         if self.deleted == Some(group) {
             let _ = host.remove(group);
         } else if matches!(host.group(group), Err(Error::NotFound { .. })) {

@@ -201,6 +201,7 @@ impl World {
         };
         let (surviving, begun): (Vec<u64>, _) =
             (self.groups().into_iter().filter(survives).collect(), self.now);
+
         let others = self.hosts().into_iter().map(u64::from);
         match (&lost_leader, how) {
             (Some(leader), _) => self.shut_down(host_of(leader.id()), group),
@@ -213,6 +214,7 @@ impl World {
                 self.network.0.lock().cuts.extend(others.map(|other| (other, host.into())));
             }
         }
+
         let is_led = |world: &Self, group: u64| {
             let nodes = world.sites.keys().filter_map(|host| world.node(*host, group));
             nodes.filter(|it| it.vitals().role == Role::Leader).any(|it| !is_lost(group, it.id()))
@@ -230,6 +232,7 @@ impl World {
             }
             self.count("steps of failovers", 4);
         }
+
         self.count("failovers", 1);
         self.site(host).idle_until = Duration::ZERO;
         self.heal();

@@ -204,6 +204,7 @@ impl World {
             Kind::Outage => (self.random.u32(200..2000), self.random.u32(4..40), 16),
             _ => (self.random.u32(6..40), 1, [1, 1, 3, 20][self.random.usize(..4)]),
         };
+
         if matches!(kind, Kind::Focused | Kind::Outage) {
             self.settle(|world| world.leader(1).is_none().then(|| "no leader".to_owned()));
             for key in 0..KEYS {
@@ -229,6 +230,7 @@ impl World {
             let host = self.any_host();
             self.schedule(0..kind.millis(), Event::Lose(host));
         }
+
         let end = self.now + Duration::from_millis(kind.millis());
         while self.now <= end {
             self.follow_agenda();
@@ -253,6 +255,7 @@ impl World {
             Kind::Long => random.u64(2..=5),
             Kind::Focused | Kind::Outage => 2,
         };
+
         let founders = |group| {
             let sizes: &[usize] = match kind {
                 Kind::Focused | Kind::Outage => &[3, 3, 3, 5],
@@ -265,6 +268,7 @@ impl World {
             (group, random.choose_multiple(1..=hosts, size).into_iter().collect())
         };
         let families: BTreeMap<u64, BTreeSet<u32>> = (1..=count).map(founders).collect();
+
         let max_splits = random.usize(..=if is_long { 8 } else { 4 });
         let tight = Memory::new(random.u64(..4 << 10), random.u64(..8 << 10));
         let settings = Settings {
@@ -275,12 +279,14 @@ impl World {
             apply_every: [1, 1, 1, 6][random.usize(..4)],
             has_leases: random.u8(..3) == 0,
         };
+
         let lists = Lists::new(Kinds {
             // Only a large snapshot can be held up.
             large: random.u64(..) | if kind == Kind::Focused { random.u64(..) } else { 0 },
             own_data: random.u64(..),
             invites: random.u64(..),
         });
+
         // Reserve a group's keys in the store before the group is created, so that `accept` admits no child first.
         for (&family, founders) in &families {
             let observed = &mut *lists.0.lock();
@@ -292,6 +298,7 @@ impl World {
                 observed.store(host).flush();
             }
         }
+
         let (now, operations, deleted, clients, leaders, seen) = Default::default();
         let (network, epoch) = (Network::new(random.fork()), Instant::now());
         let mut world = Self {
@@ -321,6 +328,7 @@ impl World {
             seen,
             settings,
         };
+
         for host in 1..=hosts {
             world.add_site(host);
         }

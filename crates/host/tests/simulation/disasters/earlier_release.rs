@@ -52,7 +52,8 @@ struct Listener {
 
 impl Handler for Listener {
     fn hello(&self, peer: u64) -> Bytes {
-        [&self.host.hello(peer)[..], b"\x40\x00"].concat().into()
+        let reads_no_proofs = b"\x40\x00";
+        [&self.host.hello(peer)[..], reads_no_proofs].concat().into()
     }
 
     fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {

@@ -116,6 +116,7 @@ impl Run {
         let mut hosts = self.site.hosts();
         self.random.shuffle(&mut hosts);
         let (doomed, survivors) = hosts.split_at(hosts.len() / 2 + 1);
+
         self.site.lose(&doomed[..1]);
         if self.random.u8(..4) == 0 {
             let planned = self.site.host(survivors[0]).plan_rescue(doomed.to_vec(), TIMEOUT);
@@ -123,14 +124,17 @@ impl Run {
             assert!(matches!(planned, Err(Error::HostAnswers { .. })), "{planned:?} (H17)");
             self.count("refusals for a host that answers", 1);
         }
+
         self.until("all groups lead again", |it| {
             it.groups().all(|id| it.site.leader(id).is_some())
         });
         self.splits = 3;
         self.work_unevenly(survivors);
+
         self.site.lose(doomed);
         self.site.stalled.clear();
         self.site.partition(&[]);
+
         if let [silent, other] = *survivors
             && self.random.bool()
         {
@@ -140,6 +144,7 @@ impl Run {
             self.site.start(silent);
             self.count("refusals for a silent host", 1);
         }
+
         self.rescue();
         if self.random.bool() {
             self.bring_back(doomed);
@@ -180,6 +185,7 @@ impl Run {
         let (mut hosts, mut copies, mut copied) =
             (self.site.hosts(), BTreeMap::new(), BTreeSet::new());
         self.random.shuffle(&mut hosts);
+
         for &host in &hosts {
             self.splits = 1;
             self.work_unevenly(&hosts);
@@ -187,9 +193,11 @@ impl Run {
             copies.insert(host, self.site.disks[&host].after(Unsynced::Kept));
             self.site.start(host);
         }
+
         for _ in 0..20 {
             self.step();
         }
+
         for host in hosts.iter() {
             self.site.stop(*host);
         }
@@ -199,10 +207,12 @@ impl Run {
         self.site.applied.lock().clear();
         self.site.stalled.clear();
         self.site.partition(&[]);
+
         for &host in &hosts {
             self.site.start(host);
             assert!(self.site.is_held(host, 1), "a copy runs (H19)");
         }
+
         self.rescue();
         self.count("restarts from copies", 1);
     }
@@ -212,6 +222,7 @@ impl Run {
         let (hosts, mut faults) = (self.site.hosts(), self.random.u32(..6));
         self.site.network.0.lock().loss_percent = self.random.u32(..3);
         self.splits = 1;
+
         for _ in 0..20 {
             let caller = self.any(&hosts);
             let outcome = self.site.plan(caller).and_then(|plan| {
@@ -219,12 +230,14 @@ impl Run {
                 let call = self.site.host(caller).rescue(&plan, TIMEOUT);
                 let mut rival = None;
                 let mut fault_at = self.random.u32(..130);
+
                 while !call.is_ready() {
                     self.step();
                     fault_at = fault_at.wrapping_sub(1);
                     if fault_at != 0 || faults == 0 {
                         continue;
                     }
+
                     faults -= 1;
                     let (host, kind) = (self.any(&hosts), self.random.u8(..4));
                     match kind {
@@ -234,12 +247,14 @@ impl Run {
                     }
                     self.count("power cuts in a rescue", usize::from(kind > 0));
                 }
+
                 let done = call.wait();
                 while rival.as_ref().is_some_and(|it| !it.is_ready()) {
                     self.step();
                 }
                 done.map(|done| (plan, done))
             });
+
             match outcome {
                 Ok((plan, done)) => {
                     let is_new = |id| plan.groups.iter().all(|it| it.group != id);
@@ -248,6 +263,7 @@ impl Run {
                         self.count("survivors that rejoined", group.rejoining.len());
                         self.count("uncommitted entries kept", group.uncommitted as usize);
                     }
+
                     self.site.network.0.lock().loss_percent = 0;
                     self.splits = 0;
                     // The restart also cancels the pending power cuts.
@@ -262,6 +278,7 @@ impl Run {
                 Err(error) => panic!("{error:?}:\n{}", self.site.describe()),
             }
         }
+
         panic!("no rescue has succeeded");
     }
 

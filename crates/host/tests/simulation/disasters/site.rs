@@ -118,6 +118,7 @@ impl Site {
 
     pub(super) fn try_start(&mut self, host: u32) -> Result<(), Error> {
         self.stop(host);
+
         let (disk, clock) = (&self.disks[&host], Arc::clone(&self.clock));
         let (clock, mut identity) = (move || *clock.lock(), None);
         let config = (group_config().heartbeat_interval(4 * STEP).election_ticks(5))
@@ -131,16 +132,19 @@ impl Site {
             .workers(1)
             .log(log_options(disk, None))
             .snapshot_vfs(Arc::new(disk.clone()));
+
         let mut applied = Applied::default();
         if !self.lost.contains(&host) {
             applied = Arc::clone(&self.applied);
             builder = self.restore.iter().fold(builder, HostBuilder::restore_directory);
         }
+
         let process = builder.start_manual(
             Shards::new(applied, Arc::clone(&self.damage)),
             clock.clone(),
             |own| self.network.transport(identity.insert(own).id, <_>::default()),
         )?;
+
         let identity = identity.expect("it has connected");
         self.identities.insert(host, identity.clone());
         self.network.attach(identity, false, process.handler(), Arc::new(clock));
@@ -193,6 +197,7 @@ impl Site {
         for process in self.processes.values() {
             process.tick();
         }
+
         // Exchange messages several times per step, since each step costs ticks and beats.
         for _ in 0..4 {
             self.network.step(self.now, |host| !self.disks[&(host as u32)].is_off());
@@ -212,6 +217,7 @@ impl Site {
                 break;
             }
         }
+
         for host in self.hosts() {
             if self.disks[&host].is_off() {
                 self.start(host);

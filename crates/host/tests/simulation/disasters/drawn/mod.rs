@@ -98,6 +98,7 @@ impl Run {
         for host in self.running() {
             self.stop(host);
         }
+
         let (mut hosts, has_copies) = (self.site.hosts(), self.random.u8(..5) < 2);
         self.random.shuffle(&mut hosts);
         if self.random.u8(..4) > 0 {
@@ -106,6 +107,7 @@ impl Run {
         let lost = self.random.usize(if has_copies { 0..2 } else { 1..4 });
         self.site.lose(&hosts[..lost]);
         self.states.retain(|host, _| hosts[lost..].contains(host));
+
         if has_copies {
             self.site.restore = Some("first".into());
             for &host in &hosts[lost..] {
@@ -117,10 +119,12 @@ impl Run {
             }
         }
         self.count(if has_copies { "restarts from copies" } else { "lost hosts" });
+
         for (host, states) in &self.states {
             let damaged = states.keys().filter(|_| self.random.u8(..10) == 0);
             self.site.damage.lock().extend(damaged.map(|group| (*host, *group)));
         }
+
         self.site.applied.lock().clear();
         for host in &hosts[lost..] {
             self.site.start(*host);

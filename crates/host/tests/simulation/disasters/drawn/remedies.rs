@@ -22,6 +22,7 @@ impl Run {
 
     fn follow_remedy(&mut self, group: u64, obstacle: Obstacle) {
         log::info!("group {group} is refused: {obstacle}");
+
         match obstacle {
             Obstacle::Empty { host } => {
                 self.count("empty survivors");
