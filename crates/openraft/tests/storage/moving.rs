@@ -96,6 +96,7 @@ async fn an_interrupted_import_of_openraft_never_opens_and_can_be_repeated() -> 
         let (expected, disk, mut unfinished) = (content(&mut old).await?, SimDisk::new(), 0);
         disk.record();
         Store::import(&simulated(&disk), DIR, &mut old, &mut machine).await?;
+
         for (seed, point) in (0..).zip(disk.crash_points()) {
             let disk = point.disk.after(Unsynced::Random(seed));
             let new = simulated(&disk);
@@ -112,14 +113,17 @@ async fn an_interrupted_import_of_openraft_never_opens_and_can_be_repeated() -> 
                 }
                 opened => opened.map(|_| true)?,
             };
+
             match Store::import(&new, DIR, &mut old, &mut machine).await {
                 Err(Error::LogExists { .. }) if is_whole => {}
                 again => assert!(again.is_ok() && !is_whole, "R7: point {seed}: {again:?}"),
             }
+
             let new = simulated(&disk.after(Unsynced::Lost));
             let (mut log, _) = Store::open_existing(&new, DIR, machine.clone()).await?;
             assert!(content(&mut log).await? == expected, "R7: point {seed}");
         }
+
         assert!(unfinished > 3, "R7");
     }
     Ok(())

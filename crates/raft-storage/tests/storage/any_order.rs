@@ -28,6 +28,7 @@ impl Program {
     fn call(&mut self, disk: &SimDisk, dice: u8, rng: &mut fastrand::Rng) -> Result<(), Error> {
         let (storage, index) = (self.storage.clone(), rng.u64(..self.last + 3));
         let commit = storage.initial_state().expect("known").hard_state.commit;
+
         match dice {
             0..3 => {
                 let first = if rng.bool() { self.last + 1 } else { index };

@@ -56,6 +56,7 @@ fn an_import_keeps_the_source_or_refuses_it_in_every_order_of_its_indexes() {
             [LAST, LAST + 1, LAST + 1, LAST + 1].map(|most| rng.u64(..=most));
         let (disk, source, reached) =
             (SimDisk::new(), source(base, commit, 1), applied.max(covered));
+
         let imported = import(&disk, &source, applied, covered);
         assert_eq!(imported.is_ok(), disk.list("/data".as_ref()).is_ok(), "seed {seed}");
         if reached.max(commit) > LAST {
@@ -66,6 +67,7 @@ fn an_import_keeps_the_source_or_refuses_it_in_every_order_of_its_indexes() {
             assert!(matches!(imported, Err(Error::Compacted { .. })), "seed {seed}");
             continue;
         }
+
         // Another applied index than that of the import may be refused, but never gets other members.
         if let Ok((storage, _, start)) = open(&disk, rng.u64(..=LAST)) {
             assert_eq!(
@@ -74,6 +76,7 @@ fn an_import_keeps_the_source_or_refuses_it_in_every_order_of_its_indexes() {
                 "seed {seed}"
             );
         }
+
         let (storage, restored, start) = open(&disk, applied).expect("opens");
         let RaftState { hard_state, conf_state } = storage.initial_state().expect("known");
         assert_eq!(
@@ -89,6 +92,7 @@ fn an_import_keeps_the_source_or_refuses_it_in_every_order_of_its_indexes() {
             snapshot_at(covered).filter(|_| covered >= base),
             "seed {seed}"
         );
+
         RawNode::new(&Config { applied: start, ..Config::new(1) }, storage.clone(), &logger())
             .expect("valid");
         for index in 0..=start {
@@ -105,8 +109,10 @@ fn an_interrupted_import_never_opens_and_can_be_repeated() {
         if has_empty_log {
             open(&disk, 0).expect("creates");
         }
+
         disk.record();
         import(&disk, &source, 5, 4).expect("imports");
+
         for point in disk.crash_points() {
             for outcome in point.disk.outcomes(1) {
                 let disk = point.disk.after(outcome);
@@ -118,16 +124,19 @@ fn an_interrupted_import_never_opens_and_can_be_repeated() {
                     }
                     opened => opened.expect("R7").0.last_index() != Ok(0),
                 };
+
                 match import(&disk, &source, 5, 4) {
                     Err(Error::LogExists { .. }) if is_whole => {}
                     again => assert!(again.is_ok() && !is_whole, "R7: {again:?}"),
                 }
+
                 let (storage, ..) = open(&disk.after(Unsynced::Lost), 5).expect("R7");
                 assert!(all_entries(&storage) == all_entries(&source), "R7");
                 assert_eq!(storage.initial_state().expect("known").hard_state, hard_state(2, 3, 5));
                 assert_eq!(storage.snapshot(0, 0).ok(), snapshot_at(4));
             }
         }
+
         assert!(unfinished > 10, "R7");
     }
 }
@@ -282,6 +291,7 @@ fn members_from_the_other_side_of_a_conf_change_are_refused() {
         let mut joint = ConfChangeV2::default();
         joint.changes.push(ConfChangeSingle { node_id: 400, ..Default::default() });
         joint.changes[0].set_change_type(change_type);
+
         for (kind, data) in [
             (EntryConfChange, change.write_to_bytes()),
             (EntryConfChangeV2, joint.write_to_bytes()),
@@ -296,14 +306,17 @@ fn members_from_the_other_side_of_a_conf_change_are_refused() {
                     .import("/data", &config, &source, members, snapshot)
                     .is_ok()
             };
+
             assert_eq!([accepts(2, old, None), accepts(1, new, None)], [false; 2], "R7");
             assert!(accepts(1, old, None) && accepts(2, new, None));
+
             let [before, after] = [1, 2].map(|index| snapshot(index, 1, new.clone()));
             let foreign = snapshot(2, 1, voters(&[1, 9]));
             assert!(!accepts(1, old, Some(&foreign)), "R7: no change adds member 9");
             let nobody = voters(&[]);
             assert!(accepts(1, new, Some(&before)), "the change had no effect");
             assert!(accepts(0, &nobody, Some(&after)), "the advice works");
+
             source.wl().set_conf_state(old.clone());
             assert!(accepts(2, old, None), "the program has skipped the change");
             assert!(!accepts(2, new, None), "R7: the source contradicts them");

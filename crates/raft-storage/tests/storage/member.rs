@@ -54,11 +54,13 @@ impl Member {
             if !ready.snapshot().is_empty() {
                 self.received = Some(ready.snapshot().data.to_vec());
             }
+
             out.extend(ready.take_persisted_messages());
             let mut committed = ready.take_committed_entries();
             let mut light = self.raw.advance_append(ready);
             out.extend(light.take_messages());
             committed.extend(light.take_committed_entries());
+
             for entry in committed {
                 if entry.entry_type == EntryType::EntryConfChange {
                     let change = ConfChange::parse_from_bytes(&entry.data).expect("our own");
@@ -72,6 +74,7 @@ impl Member {
             }
             self.raw.advance_apply();
         }
+
         let applied = self.raw.raft.raft_log.applied;
         if self.makes_snapshots && storage.needs_snapshot(applied) {
             storage

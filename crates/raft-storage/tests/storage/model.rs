@@ -133,6 +133,7 @@ impl Model {
         let HardState { term, vote, commit, .. } = self.hard_state();
         let covered = self.snapshot.as_ref().map_or(self.base.0, |it| it.get_metadata().index);
         let conf = voters(&[1, rng.u64(2..5), rng.u64(5..9)]);
+
         match (rng.u8(..12), self.changes_after(*applied).first()) {
             (0..3, Some(&index)) if index <= commit => Op::SetConfState(index, conf),
             (0..3, change) if commit > 0 => {
@@ -154,10 +155,12 @@ impl Model {
                 let is_new_term = first <= self.last() || term == 0 || rng.u8(..4) == 0;
                 let (term, vote) =
                     if is_new_term { (term + 1, rng.u64(..3)) } else { (term, vote) };
+
                 let (count, len) = (rng.u64(..7), [0, 20, 9000][rng.usize(..3)]);
                 let mut entries: Vec<_> = (first..first + count)
                     .map(|index| entry(index, term, EntryType::EntryNormal, len))
                     .collect();
+
                 let may_change = self.changes_after(commit).iter().all(|index| *index >= first);
                 if let Some(entry) = entries.last_mut() {
                     entry.set_context(b"request".iter().copied().take(rng.usize(..8)).collect());
@@ -169,6 +172,7 @@ impl Model {
                         );
                     }
                 }
+
                 let state = hard_state(term, vote, rng.u64(commit..first + count));
                 if dice < 9 {
                     Op::Save(entries, state)
@@ -220,6 +224,7 @@ fn try_seed(seed: u64) -> u32 {
     let (mut storage, _, mut applied) = open(&disk, 0).expect("creates");
     storage.set_conf_state(0, &voters(&[1, 2])).expect("writes");
     model.confs.insert(0, voters(&[1, 2]));
+
     // The applied index that a state machine with a database has on disk.
     let (mut durable, mut cuts) = (0, 0);
     for step in 0..60 {
@@ -229,10 +234,12 @@ fn try_seed(seed: u64) -> u32 {
         if restarts && rng.bool() {
             disk.cut_power_after(rng.u64(..8));
         }
+
         let is_done = run(&storage, &op).is_ok();
         assert!(is_done || restarts, "{place}");
         let mut candidates = if is_done { Vec::new() } else { model.states_inside(&op) };
         model.apply(&op);
+
         match &op {
             Op::SetConfState(index, _) if is_done => applied = *index,
             Op::ApplySnapshot(snapshot) if is_done => applied = snapshot.get_metadata().index,
@@ -241,6 +248,7 @@ fn try_seed(seed: u64) -> u32 {
         if rng.bool() {
             durable = applied;
         }
+
         if !restarts {
             assert!(model.is_in(&storage), "{place}");
             assert_eq!(
@@ -251,18 +259,21 @@ fn try_seed(seed: u64) -> u32 {
             compare_reads(&storage, &model, &mut rng, &place);
             continue;
         }
+
         cuts += u32::from(!is_done);
         disk = disk.reboot(Unsynced::Random(rng.u64(..)));
         let given = if rng.bool() { durable } else { 0 };
         let restored;
         (storage, restored, applied) =
             open(&disk, given).unwrap_or_else(|error| panic!("{place}: {error}"));
+
         let highest_commit = model.hard_state().commit;
         candidates.push(model);
         model = candidates
             .into_iter()
             .find(|state| state.is_in(&storage))
             .unwrap_or_else(|| panic!("R1: {place}"));
+
         // A `ConfState` whose call failed may be stored all the same. The state machine applies its entry again.
         assert_eq!(restored, model.snapshot.clone().filter(|_| given < model.base.0), "{place}");
         let state = storage.initial_state().expect("known");
@@ -274,8 +285,10 @@ fn try_seed(seed: u64) -> u32 {
             "R2: {place}: {state:?}"
         );
         assert!(model.changes_after(state.hard_state.commit).len() <= 1, "R2: {place}: {state:?}");
+
         RawNode::new(&Config { applied, ..Config::new(1) }, storage.clone(), &logger())
             .expect("R2");
+
         model.memory.wl().set_hardstate(state.hard_state);
         // What is applied again has the same result.
         applied = applied

@@ -105,6 +105,7 @@ fn a_log_whose_released_files_are_still_there_opens_with_all_that_it_had() {
         let log = options().create(dir.path(), b"").expect("created");
         limit_releases(&log);
         append(&log, term, 40);
+
         for _ in 0..20 {
             let (covered, last) = (log.snapshot().map_or(0, |mark| mark.index), log.last_index());
             match random.u8(..7) {
@@ -122,14 +123,17 @@ fn a_log_whose_released_files_are_still_there_opens_with_all_that_it_had() {
                     _ = log.append(&Batch::install(mark)).expect("newer");
                 }
             }
+
             log.sync().expect("synced");
             crashes_with_old_files += usize::from(waiting(&log) > 0);
+
             let copy = tempfile::tempdir().expect("a directory");
             for file in fs::read_dir(dir.path()).expect("there").flatten() {
                 fs::copy(file.path(), copy.path().join(file.file_name())).expect("copied");
             }
             // The copy is only read. Its syncs would take minutes on a drive that flushes slowly.
             let crashed = options().unsafe_no_fsync(true).open(copy.path()).expect("no hole");
+
             let held = log.first_index()..log.last_index() + 1;
             let content = |log: &Wal| {
                 let entries = log.entries(held.clone(), u64::MAX).expect("all there");
@@ -138,5 +142,6 @@ fn a_log_whose_released_files_are_still_there_opens_with_all_that_it_had() {
             assert!(content(&crashed) == content(&log), "seed {seed}");
         }
     }
+
     assert!(crashes_with_old_files > 20, "only {crashes_with_old_files}");
 }

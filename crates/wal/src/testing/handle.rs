@@ -254,6 +254,7 @@ impl File for SimFile {
             let file = self.id;
             let offset = usize::try_from(offset).map_err(|_| io::ErrorKind::FileTooLarge)?;
             let end = offset.checked_add(bytes.len()).ok_or(io::ErrorKind::FileTooLarge)?;
+
             let mut fits = bytes.len();
             let mut error = None;
             if let Some(fault) = fault {
@@ -263,6 +264,7 @@ impl File for SimFile {
             if fault == Some(Fault::Writeback) {
                 machine.change(Change::SyncFailed { file, upto: machine.state.now })?;
             }
+
             let len = machine.state.files.get(&file).map_or(0, |f| f.live.len());
             let grows = end.saturating_sub(len);
             let free_bytes =
@@ -271,12 +273,14 @@ impl File for SimFile {
                 fits = fits.min((len + free_bytes).saturating_sub(offset));
                 error = error.or(Some(Fault::NoSpace.error()));
             }
+
             let mut cut = false;
             if let Some(left) = &mut machine.bytes_left {
                 cut = *left < fits;
                 fits = fits.min(*left);
                 *left -= fits;
             }
+
             if fits > 0 || error.is_none() && !cut {
                 machine.change(Change::Write {
                     file,
@@ -287,6 +291,7 @@ impl File for SimFile {
             if cut {
                 machine.off = Some("the power failed");
             }
+
             machine.powered()?;
             error.map_or(Ok(()), Err)
         })

@@ -72,6 +72,7 @@ impl SimDisk {
         let (stop, stopped) = mpsc::channel();
         let (running, progress) = mpsc::channel();
         let disk = self.clone();
+
         self.after_operation(nth, fault, move |op| {
             let _ = stop.send(op);
             let _ = progress.recv(); // the other thread has begun
@@ -84,6 +85,7 @@ impl SimDisk {
                 }
             }
         });
+
         thread::scope(|scope| {
             let other = scope.spawn(move || {
                 let op = stopped.recv().ok()?;
@@ -91,6 +93,7 @@ impl SimDisk {
                 second();
                 Some(op)
             });
+
             let unhook = Unhook(self);
             first();
             drop(unhook);

@@ -160,6 +160,7 @@ impl Chooser {
     fn sector(&mut self, old: Option<&[u8]>, dirty: &Dirty) -> Option<[u8; SECTOR]> {
         let number = self.next;
         let keep = self.keep();
+
         if let digit @ 2.. = self.digit(number) {
             let version = dirty.versions.last()?;
             let mut torn = *version.bytes;
@@ -170,15 +171,18 @@ impl Chooser {
             }
             return Some(torn);
         }
+
         let Unsynced::Random(_) = self.outcome else {
             return keep.then(|| dirty.versions.last().map(|v| *v.bytes)).flatten();
         };
+
         let version = &dirty.versions[self.random.below(dirty.versions.len())];
         if !self.random.chance(self.mangle) {
             // Usually the newest version: an older one needs a write-back between two writes.
             let version = if self.random.chance(50) { version } else { dirty.versions.last()? };
             return keep.then_some(*version.bytes);
         }
+
         // The write of this version was cut short, over the version before. Only the bytes that it changed are damaged.
         let mut torn = *version.bytes;
         let touched = version.touched.clone();

@@ -30,16 +30,19 @@ impl State {
                 }
             }
         }
+
         let (path, id, sector) = synced.get(random.below(synced.len()))?.clone();
         let file = self.files.get_mut(&id)?;
         let start = sector * SECTOR;
         let end = file.live.len().min(start + SECTOR);
+
         let range = if random.chance(50) {
             start..end
         } else {
             let byte = start + random.below(end - start);
             byte..byte + 1
         };
+
         let bit = 1 << random.below(8);
         for bytes in [&mut file.live, &mut file.durable] {
             match &mut Arc::make_mut(bytes)[range.clone()] {

@@ -136,6 +136,7 @@ impl State {
     pub(super) fn apply(&mut self, change: &Change) {
         self.now += 1;
         let now = self.now;
+
         match change {
             Change::CreateDir(path) => {
                 self.dirs.entry(path.clone()).or_default();
@@ -158,6 +159,7 @@ impl State {
                     dir.pending.clear();
                 }
             }
+
             Change::Write { file, offset, data } => {
                 self.with(*file, |f| f.write(now, *offset, data));
             }

@@ -108,6 +108,7 @@ fn a_conflicting_suffix_of_several_segments_is_replaced() {
         append(&log, &Batch::of(&full_segment(first, 1)));
     }
     log.finish_segment().expect("finishes");
+
     append(&log, &Batch::of(&small_entries(14..=15, 2)));
     let check = |log: &Wal| {
         assert_eq!((log.first_index(), log.last_index()), (1, 15));
@@ -118,13 +119,16 @@ fn a_conflicting_suffix_of_several_segments_is_replaced() {
         assert_eq!(log.entries(14..16, u64::MAX).expect("new"), small_entries(14..=15, 2));
         assert!(matches!(log.entry(16), Err(Error::OutOfRange { .. })));
     };
+
     check(&log);
     log.close().expect("closes");
+
     for verify in [false, true] {
         let log = options(&disk).verify(verify).open(DIR).expect("opens");
         check(&log);
         log.close().expect("closes");
     }
+
     // A snapshot far beyond the end, then one more roll: no earlier entry comes back.
     let log = options(&disk).open(DIR).expect("opens");
     let mark = SnapshotMark::new(100, 3, "");
@@ -134,6 +138,7 @@ fn a_conflicting_suffix_of_several_segments_is_replaced() {
     );
     append(&log, &Batch::of(&sized_entries(110..=115, 3, TENTH_OF_SEGMENT)));
     log.close().expect("closes");
+
     for verify in [false, true] {
         let log = options(&disk).verify(verify).open(DIR).expect("opens");
         assert_eq!((log.first_index(), log.last_index()), (101, 115));

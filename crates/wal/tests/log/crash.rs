@@ -23,6 +23,7 @@ use Step::{Append, Finish, Idle, Prepare, Release, Sync};
 /// Append, roll with and without prepared segments, overwrite across segments, install, compact, release.
 pub(crate) fn workload() -> Vec<Step> {
     let state = |term, commit| Some(HardState { term, vote: 1, commit });
+
     vec![
         Append(OwnedBatch { hard_state: state(1, 0), ..OwnedBatch::of(small_entries(1..=3, 1)) }),
         Sync,
@@ -169,6 +170,7 @@ fn a_crash_inside_the_recovery_changes_nothing() {
     for step in workload() {
         run_step(&step, &log, &disk, &mut history);
     }
+
     let mut inside = 0;
     for point in disk.crash_points().step_by(3) {
         let seed = point.changes as u64;
@@ -176,20 +178,24 @@ fn a_crash_inside_the_recovery_changes_nothing() {
         for changes in 0.. {
             let context =
                 format!("change {}, seed {seed}, {changes} into the recovery", point.changes);
+
             let first = before.fork();
             first.cut_power_after(changes);
             let opened = reopen(&first).map(drop);
             let off = first.is_off();
             assert!(off || opened.is_ok(), "{context}: {opened:?}");
+
             let after = first.reboot(Unsynced::Random(seed + changes));
             let log = reopen(&after).unwrap_or_else(|e| panic!("{context}: {e}"));
             state_of(&log, &history, &point.notes, &context);
             inside += 1;
+
             if !off {
                 break;
             }
         }
     }
+
     assert!(inside > 100, "only {inside} crashes inside a recovery");
 }
 
@@ -271,6 +277,7 @@ fn a_batch_in_flight_is_there_whole_or_not_at_all() {
         hard_state: Some(HardState { term: 4, vote: 0, commit: 11 }),
         compact: Some(SnapshotMark::new(11, 4, "conf")),
     };
+
     let mut seen = [0; 2];
     for bytes in 0..2400 {
         let disk = disk.fork();
@@ -278,8 +285,10 @@ fn a_batch_in_flight_is_there_whole_or_not_at_all() {
         drop(log);
         let disk = disk.kill();
         let log = reopen(&disk).expect("opens");
+
         disk.cut_power_after_bytes(bytes);
         let _ = log.append(&batch.as_batch());
+
         let log = reopen(&disk.reboot(Unsynced::Kept)).expect("a torn tail is no damage");
         let whole = log.last_index() == 13;
         let state = (log.last_index(), log.metadata(), log.hard_state().term, log.snapshot());
@@ -292,6 +301,7 @@ fn a_batch_in_flight_is_there_whole_or_not_at_all() {
         assert_eq!(log.recovery().torn.is_some(), !whole && bytes > 0, "cut after {bytes} bytes");
         seen[usize::from(whole)] += 1;
     }
+
     assert!(seen[0] > 1000 && seen[1] > 10, "{seen:?}");
 }
 
@@ -304,16 +314,19 @@ fn a_kill_anywhere_in_an_opening_and_a_power_cut_later_bring_nothing_back() {
     log.prepare().expect("prepares");
     append(&log, &Batch::of(&sized_entries(4..=13, 1, 1900)));
     log.idle().expect("marks");
+
     // The second one in another segment.
     let (next, after) = (sized_entries(14..=14, 1, 1500), sized_entries(15..=15, 1, 1500));
     let _ = log.append(&Batch::of(&next)).expect("appends");
     let _ = log.append(&Batch::of(&after)).expect("appends");
+
     let mut tried = 0;
     for base in disk.every_outcome(12, 1) {
         for changes in 0.. {
             let disk = disk.after(base);
             disk.cut_power_after(changes);
             let whole = reopen(&disk).is_ok();
+
             let killed = disk.kill();
             let log = reopen(&killed).expect("opens");
             if log.last_index() == 13 {
@@ -327,11 +340,13 @@ fn a_kill_anywhere_in_an_opening_and_a_power_cut_later_bring_nothing_back() {
                     tried += 1;
                 }
             }
+
             if whole {
                 break;
             }
         }
     }
+
     assert!(tried > 300, "{tried} outcomes");
 }
 
@@ -343,17 +358,20 @@ fn a_kill_in_an_opening_leaves_no_clean_end_in_front_of_new_frames() {
     let log = options(&disk).create(DIR, b"").expect("creates");
     append(&log, &Batch::of(&small_entries(1..=3, 1)));
     log.close().expect("closes");
+
     let (four, five) = (sized_entries(4..=4, 1, 1000), sized_entries(5..=5, 1, 1000));
     let mut cut = 0;
     for changes in 0.. {
         let disk = disk.fork();
         disk.cut_power_after(changes);
         let whole = reopen(&disk).is_ok();
+
         let killed = disk.kill();
         let log = reopen(&killed).expect("opens");
         let end = end_of(&log).offset() as usize;
         let _ = log.append(&Batch::of(&four)).expect("appends");
         let _ = log.append(&Batch::of(&five)).expect("appends");
+
         for outcome in killed.every_outcome(60, 1) {
             let disk = killed.after(outcome);
             let log = reopen(&disk).expect("opens");
@@ -362,6 +380,7 @@ fn a_kill_in_an_opening_leaves_no_clean_end_in_front_of_new_frames() {
                 let zero = bytes[end..].iter().all(|byte| *byte == 0);
                 assert!(zero, "killed after {changes} changes, {outcome:?}: torn bytes remain");
                 cut += u64::from(log.recovery().torn.is_some());
+
                 append(&log, &Batch::of(&four));
                 let last = reopen(&disk.reboot(Unsynced::Lost)).expect("opens").last_index();
                 assert_eq!(
@@ -370,9 +389,11 @@ fn a_kill_in_an_opening_leaves_no_clean_end_in_front_of_new_frames() {
                 );
             }
         }
+
         if whole {
             break;
         }
     }
+
     assert!(cut > 20, "{cut} torn tails");
 }

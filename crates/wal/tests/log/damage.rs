@@ -46,6 +46,7 @@ fn refused_or_whole(disk: &SimDisk, model: &Model, number: u32, at: usize, what:
         }
         other => panic!("{context}: {other}"),
     };
+
     let refused_by_default = match reopen(&disk.fork()) {
         Ok(log) => match log.entries(1..log.last_index() + 1, u64::MAX) {
             Ok(_) => {
@@ -56,6 +57,7 @@ fn refused_or_whole(disk: &SimDisk, model: &Model, number: u32, at: usize, what:
         },
         Err(error) => in_place(error),
     };
+
     match options(disk).verify(true).open(DIR) {
         Ok(log) => {
             assert_eq!(model.difference(&log), None, "{context}: SILENT LOSS");
@@ -160,30 +162,36 @@ fn renamed_swapped_doubled_cut_grown_and_foreign_segments_are_refused() {
     };
     let get = |number| disk.contents(segment(number)).expect("a segment");
     let renamed = |found| Damage::Renamed { found: oarlock_wal::SegmentId(found) };
+
     let swapped = refused("swapped", &|disk| {
         disk.tamper(segment(1), |bytes| *bytes = get(2));
         disk.tamper(segment(2), |bytes| *bytes = get(1));
     });
     assert_eq!(swapped, (1, renamed(2)));
+
     let doubled = refused("doubled", &|disk| {
         let file = disk.create_new(&segment(4)).expect("creates");
         file.write_all_at(&get(3), 0).expect("writes");
     });
     assert_eq!(doubled, (4, renamed(3)));
+
     let cut = refused("cut", &|disk| {
         disk.tamper(segment(2), |bytes| bytes.truncate(20_000));
     });
     assert_eq!(cut, (2, Damage::Length { expected: SEGMENT_SIZE, found: 20_000 }));
+
     let grown = refused("grown", &|disk| {
         disk.tamper(segment(3), |bytes| bytes.push(0));
     });
     assert_eq!(grown, (3, Damage::Length { expected: SEGMENT_SIZE, found: SEGMENT_SIZE + 1 }));
+
     assert_eq!(
         refused("emptied", &|disk| {
             disk.tamper(segment(2), Vec::clear);
         }),
         (2, Damage::Header)
     );
+
     let other = SimDisk::new();
     let log = options(&other).log_id(LOG_ID + 1).create(DIR, b"me").expect("creates");
     log.prepare().expect("prepares");
@@ -209,7 +217,8 @@ fn damage_names_the_last_good_entry_and_the_first_after() {
 #[test]
 fn damage_changes_nothing_on_the_disk() {
     let (disk, _) = sample();
-    disk.tamper(segment(2), |bytes| bytes[13_000] ^= 1);
+    let in_first_batch = 13_000;
+    disk.tamper(segment(2), |bytes| bytes[in_first_batch] ^= 1);
     let before: Vec<_> = (1..=3).map(|n| disk.contents(segment(n))).collect();
     let names = disk.list(DIR.as_ref()).expect("lists");
     options(&disk).verify(true).open(DIR).expect_err("damaged");

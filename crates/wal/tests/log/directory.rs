@@ -30,6 +30,7 @@ fn logs_and_snapshots_stay_where_they_were_opened() {
         let text = String::from_utf8_lossy(&output.stdout);
         return assert!(text.contains("1 passed"), "W10: {text}");
     }
+
     let tops = [(); 2].map(|()| tempfile::tempdir().expect("tempdir"));
     let opened = tops.each_ref().map(|top| {
         env::set_current_dir(top).expect("there");
@@ -42,11 +43,13 @@ fn logs_and_snapshots_stay_where_they_were_opened() {
             options().follow("wal").expect("opens"),
         )
     });
+
     for (term, (log, snapshots, mut follow)) in (1..).zip(opened) {
         fill(&log, 4, term);
         snapshots.create(7, term).and_then(|writer| writer.commit()).expect("writes");
         while follow.poll().expect("its own log") != oarlock_wal::News::Nothing {}
     }
+
     for (term, top) in (1..).zip(&tops) {
         let log = options().open(top.path().join("wal")).expect("opens");
         assert_eq!((log.last_index(), log.term(40).ok()), (40, Some(term)));

@@ -36,6 +36,7 @@ fn an_eviction_during_recovery_damages_nothing() {
         ("a mark", after_failure(|log| log.idle().map(drop))),
         ("a footer", after_failure(|log| log.finish_segment().map(drop))),
     ];
+
     for (what, failed) in failures {
         for verify in [false, true] {
             for nth in 1.. {
@@ -45,10 +46,12 @@ fn an_eviction_during_recovery_damages_nothing() {
                     cache.evict();
                     evict.send(op).expect("the test runs");
                 });
+
                 let open = |disk| options(disk).verify(verify).open(DIR);
                 let opened = open(&disk);
                 disk.heal();
                 let Ok(op) = evicted.try_recv() else { break };
+
                 let case = format!("W15: {what}, evicted after operation {nth} ({op:?})");
                 let log = match opened {
                     Err(Error::Io { .. }) => open(&disk),
@@ -57,6 +60,7 @@ fn an_eviction_during_recovery_damages_nothing() {
                 let log = log.expect(&case);
                 let entries = log.entries(1..log.last_index() + 1, u64::MAX).expect(&case);
                 assert!(log.last_index() >= ACKNOWLEDGED, "{case}");
+
                 let rebooted = disk.reboot(Unsynced::Lost);
                 assert!(all_entries(&open(&rebooted).expect(&case)) == entries, "{case}");
             }

@@ -95,6 +95,7 @@ fn a_full_disk_refuses_the_roll_and_the_log_goes_on_when_there_is_space_again() 
 fn any_failing_call_loses_nothing_acknowledged() {
     use crate::crash::Step::{Append, Finish, Idle, Prepare, Release, Sync};
     let ops = [Op::Write, Op::Sync, Op::SyncDir, Op::Create, Op::Rename, Op::Remove, Op::Read];
+
     let mut failed = 0;
     for op in ops {
         for nth in 1.. {
@@ -104,6 +105,7 @@ fn any_failing_call_loses_nothing_acknowledged() {
             let log = options(&disk).create(DIR, b"me").expect("no fault yet");
             let begun = disk.count(op);
             disk.fail_nth(op, nth, fault);
+
             let mut history = vec![Model { metadata: "me".into(), ..Model::default() }];
             let mut notes = Vec::new();
             let mut error = None;
@@ -132,6 +134,7 @@ fn any_failing_call_loses_nothing_acknowledged() {
                 }
             }
             drop(log);
+
             let hit = disk.count(op) - begun >= nth;
             let promised = last_noted(&notes, "synced").unwrap_or(0);
             let log = reopen(&disk.reboot(Unsynced::Random(nth)))
@@ -141,12 +144,14 @@ fn any_failing_call_loses_nothing_acknowledged() {
                 .iter()
                 .any(|model| Model { released, ..model.clone() }.difference(&log).is_none());
             assert!(found, "{context} ({error:?}): lost or invented");
+
             failed += u64::from(hit);
             if !hit {
                 break;
             }
         }
     }
+
     assert!(failed > 60, "only {failed} calls failed");
 }
 
@@ -298,7 +303,8 @@ fn a_sync_that_failed_while_opening_hides_no_damage_later() {
         }
         let disk = disk.reboot(Unsynced::Lost);
         assert_eq!(reopen(&disk.fork()).expect("opens").last_index(), 6);
-        assert!(disk.tamper(segment(1), |bytes| bytes[end.offset() as usize + 60] ^= 1));
+        let in_entry_4 = end.offset() as usize + 60;
+        assert!(disk.tamper(segment(1), |bytes| bytes[in_entry_4] ^= 1));
         let opened = reopen(&disk).map(|log| log.last_index());
         assert!(
             matches!(opened, Err(Error::Corrupt { .. })),
@@ -318,12 +324,14 @@ fn a_tail_whose_cut_failed_does_not_come_back() {
     let log = options(&disk).create(DIR, b"").expect("creates");
     append(&log, &Batch::of(&small_entries(1..=3, 1)));
     log.idle().expect("marks");
+
     let end = end_of(&log).offset() as usize;
     let headers = FRAME_HEADER + ENTRY_HEADER;
     let fits = (end + headers + 400).next_multiple_of(SECTOR) - end - headers; // the next batch begins a sector
     let (four, five) = (sized_entries(4..=4, 1, fits), sized_entries(5..=5, 1, 300));
     let _ = log.append(&Batch::of(&four)).expect("appends");
     let _ = log.append(&Batch::of(&five)).expect("appends");
+
     let mut failed = 0;
     for outcome in disk.every_outcome(100, 1) {
         for nth in 1.. {
@@ -333,6 +341,7 @@ fn a_tail_whose_cut_failed_does_not_come_back() {
                 break;
             }
             failed += 1;
+
             let log = reopen(&disk).expect("opens");
             if log.last_index() == 3 {
                 append(&log, &Batch::of(&four));
@@ -341,6 +350,7 @@ fn a_tail_whose_cut_failed_does_not_come_back() {
             }
         }
     }
+
     assert!(failed > 50, "{failed} openings failed");
 }
 
@@ -456,6 +466,7 @@ fn every_call_of_two_processes_may_fail_in_every_way() {
         Op::Lock,
     ];
     let faults = [Fault::Io, Fault::NoSpace, Fault::Short(0), Fault::Short(17), Fault::Short(700)];
+
     let (mut tried, mut hit) = (0, std::collections::BTreeMap::new());
     for op in ops {
         let short = op == Op::Write;
@@ -467,6 +478,7 @@ fn every_call_of_two_processes_may_fail_in_every_way() {
                 let first = Model { metadata: "me".into(), ..Model::default() };
                 let mut script =
                     TwoProcesses { disk: disk.clone(), history: vec![first], promised: 0 };
+
                 let mut done = script.first_process();
                 let mut calls = disk.count(op);
                 if done.is_ok() {
@@ -478,6 +490,7 @@ fn every_call_of_two_processes_may_fail_in_every_way() {
                     done = script.second_process();
                     calls += script.disk.count(op);
                 }
+
                 for seed in 0..2 {
                     let after = script.disk.after(Unsynced::Random(nth * 2 + seed));
                     let log = match reopen(&after) {
@@ -490,9 +503,11 @@ fn every_call_of_two_processes_may_fail_in_every_way() {
                     let found =
                         states.any(|m| Model { released, ..m.clone() }.difference(&log).is_none());
                     assert!(found, "{context} ({done:?}), seed {seed}: lost or invented something");
+
                     let next = log.last_index() + 1;
                     append(&log, &Batch::of(&small_entries(next..=next, 9)));
                 }
+
                 tried += 1;
                 if calls < nth {
                     done.unwrap_or_else(|e| panic!("{context}: it was never due, and yet {e}"));
@@ -502,6 +517,7 @@ fn every_call_of_two_processes_may_fail_in_every_way() {
             }
         }
     }
+
     let kinds: Vec<_> = hit.keys().copied().collect();
     assert!(tried > 500, "only {tried} failures: {hit:?}");
     assert_eq!(kinds.len(), ops.len() - 1, "only a lock file is cut to size: {hit:?}");

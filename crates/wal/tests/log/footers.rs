@@ -155,6 +155,7 @@ fn footers_agree_with_the_frames() {
         let disk = SimDisk::new();
         let log = options(&disk).create(DIR, b"me").expect("creates");
         let mut model = Model { metadata: "me".into(), released: 1, ..Model::default() };
+
         for term in 1..40 {
             let covered = model.mark.as_ref().map_or(0, |mark| mark.index);
             let first = rng.u64(model.last.saturating_sub(30).max(covered)..=model.last) + 1;
@@ -174,6 +175,7 @@ fn footers_agree_with_the_frames() {
                 }
                 _ => OwnedBatch::of(sized_entries(first..first + rng.u64(1..14), term, len)),
             };
+
             append(&log, &batch.as_batch());
             model.apply(&batch);
             if rng.u8(0..4) == 0 {
@@ -185,9 +187,11 @@ fn footers_agree_with_the_frames() {
                 log.release(before).expect("covered");
                 model.released = model.released.max(before);
             }
+
             assert_eq!(model.difference(&log), None, "seed {seed}, term {term}");
         }
         log.close().expect("closes");
+
         let read = options(&disk).open_read_only(DIR).expect("whole");
         assert_eq!(read.recovery().damaged_footers, [], "seed {seed}");
         for round in 0..3 {
@@ -195,10 +199,12 @@ fn footers_agree_with_the_frames() {
             assert_eq!(model.difference(&log), None, "seed {seed}, round {round}");
             log.close().expect("closes");
         }
+
         let log = verified(&disk).expect("opens");
         assert_eq!(model.difference(&log), None, "seed {seed}, everything read");
         skipped += log.stats().segments - 1;
     }
+
     assert!(skipped > 100, "{skipped} segments with footers");
 }
 

@@ -138,6 +138,7 @@ fn check(ops: &[Op], mmap: bool, term: impl Fn(usize) -> u64) -> Result<(), Test
     let first = Model { metadata: "me".into(), released: 1, ..Model::default() };
     // The states since the last one that was promised. The present one is the last.
     let mut since = vec![first];
+
     for (number, op) in ops.iter().enumerate() {
         let mut model = since.last().expect("never empty").clone();
         if let Some(batch) = batch_for(op, &model, term(number)) {
@@ -193,6 +194,7 @@ fn check(ops: &[Op], mmap: bool, term: impl Fn(usize) -> u64) -> Result<(), Test
                     if let Some(term) = term_of(&model, begin - 1) {
                         prop_assert_eq!(beside.term(begin - 1).ok(), Some(term));
                     }
+
                     prop_assert_eq!(beside.last_index(), last);
                     prop_assert_eq!(&beside.metadata(), &log.metadata());
                     prop_assert_eq!(beside.hard_state(), log.hard_state());
@@ -240,6 +242,7 @@ fn check(ops: &[Op], mmap: bool, term: impl Fn(usize) -> u64) -> Result<(), Test
                         1,
                         SEGMENT_LEN - FRAMES_START,
                     ));
+
                     let batches = [gap, below, hole, beyond, term, huge];
                     let refused = log.append(&batches[which as usize].as_batch());
                     let expected = match which {
@@ -249,6 +252,7 @@ fn check(ops: &[Op], mmap: bool, term: impl Fn(usize) -> u64) -> Result<(), Test
                         _ => matches!(refused, Err(Error::TooLarge { .. })),
                     };
                     prop_assert!(expected, "{refused:?}");
+
                     let refused = log.truncate(covered);
                     prop_assert!(matches!(refused, Err(Error::Covered { .. })), "{refused:?}");
                     let refused = log.release(covered + 2);
@@ -257,6 +261,7 @@ fn check(ops: &[Op], mmap: bool, term: impl Fn(usize) -> u64) -> Result<(), Test
                 _ => {} // a mark whose term the model does not know
             }
         }
+
         let difference = since.last().expect("never empty").difference(&log);
         prop_assert_eq!(difference, None, "after operation {} of {:?}", number, ops);
     }

@@ -30,11 +30,13 @@ fn many_segments_need_few_descriptors_and_maps() {
         let counts = (files.count(), maps.matches(&*dir.to_string_lossy()).count());
         assert!(counts.0 <= 41 && counts.1 <= 40, "W11: {when}: {counts:?} files and maps");
     };
+
     let options = Options::new().segment_size(SEGMENT_SIZE).unsafe_no_fsync(true);
     let log = options.create(&dir, b"").expect("creates");
     let written = fill(&log, 150);
     check("written");
     drop(log);
+
     for verify in [false, true] {
         let log = options.clone().verify(verify).open(&dir).expect("opens");
         let held = (
@@ -44,6 +46,7 @@ fn many_segments_need_few_descriptors_and_maps() {
         check("read, and all entries held");
         assert!(held.0 == written && held.1.iter().rev().eq(&written));
     }
+
     let log = options.open_read_only(&dir).expect("opens");
     let held = log.entries(1..1501, u64::MAX).expect("reads");
     check("read-only");

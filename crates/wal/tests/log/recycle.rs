@@ -108,6 +108,7 @@ fn a_power_cut_anywhere_while_recycling_costs_nothing_acknowledged() {
     let compact = |at| {
         Append(OwnedBatch { compact: Some(SnapshotMark::new(at, 1, "")), ..OwnedBatch::default() })
     };
+
     disk.record();
     let steps = [
         fill(1, 1),
@@ -136,10 +137,12 @@ fn a_power_cut_anywhere_while_recycling_costs_nothing_acknowledged() {
         Append(OwnedBatch::of(small_entries(71..=72, 3))),
         Sync,
     ];
+
     for step in &steps {
         run_step(step, &log, &disk, &mut history);
     }
     assert!(log.stats().recycled >= 3, "{:?}", log.stats());
+
     let (mut states, mut torn) = (0, 0);
     for point in disk.crash_points() {
         for outcome in point.disk.outcomes(3) {
@@ -150,6 +153,7 @@ fn a_power_cut_anywhere_while_recycling_costs_nothing_acknowledged() {
             torn += u64::from(log.recovery().torn.is_some());
             states += 1;
             assert!(spares(&after) <= MAX_SPARES, "{context}");
+
             let again = after.reboot(Unsynced::Lost);
             let log = reopen(&again).unwrap_or_else(|e| panic!("{context}, again: {e}"));
             assert_eq!(
@@ -157,6 +161,7 @@ fn a_power_cut_anywhere_while_recycling_costs_nothing_acknowledged() {
                 (None, 0),
                 "{context}"
             );
+
             let next = history[state].last + 1;
             append(&log, &Batch::of(&full_segment(next, 9)));
             append(&log, &Batch::of(&sized_entries(next + 10..next + 20, 9, TENTH_OF_SEGMENT)));
@@ -165,6 +170,7 @@ fn a_power_cut_anywhere_while_recycling_costs_nothing_acknowledged() {
             assert_eq!(log.last_index(), next + 19, "{context}");
         }
     }
+
     assert!(states > 300 && torn > 10, "{states} states, {torn} torn tails");
 }
 
@@ -254,6 +260,7 @@ fn what_a_reader_holds_is_never_written_over() {
         "nobody any more",
         "a closed handle",
     ];
+
     for held_by in holders {
         let tmp = tempfile::tempdir().expect("tempdir");
         let options = Options::new().segment_size(SEGMENT_SIZE);
@@ -262,6 +269,7 @@ fn what_a_reader_holds_is_never_written_over() {
             append(&log, &Batch::of(&full_segment(first, 1)));
         }
         log.finish_segment().expect("finishes");
+
         let read = log.entries(1..40, u64::MAX).expect("reads");
         let beside = options.open_read_only(tmp.path()).expect("opens");
         let held = match held_by {
@@ -270,18 +278,21 @@ fn what_a_reader_holds_is_never_written_over() {
             _ => None,
         };
         drop((read, beside));
+
         let closed = log.clone();
         if ["a reader before", "nobody any more", "a closed handle"].contains(&held_by) {
             log.close().expect("closes");
             log = options.open(tmp.path()).expect("opens");
         }
         let closed = Some(closed).filter(|_| held_by == "a closed handle");
+
         append(&log, &Batch::compact(SnapshotMark::new(39, 1, "")));
         assert_eq!(log.release(40).expect("covered").segments, 3);
         for first in (41..200).step_by(10) {
             log.prepare().expect("prepares");
             append(&log, &Batch::of(&full_segment(first, 1)));
         }
+
         let recycled = log.stats().recycled;
         let expected = if closed.is_some() { 0 } else { 3 - u64::from(held.is_some()) };
         assert_eq!(recycled, expected, "held by {held_by}");

@@ -7,8 +7,9 @@ use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Damage, Entry, Error, HardState, SnapshotMark, Vfs, Wal};
 
 use crate::util::{
-    BLOCK, DIR, FRAMES_START, LOG_ID, MARK_SLOTS, SECTOR, SEGMENT_LEN, all_entries, append, end_of,
-    options, reopen, segment, sized_entries, small_entries,
+    BLOCK, DIR, FRAME_COUNT_OFFSET, FRAME_KIND_OFFSET, FRAMES_START, LOG_ID, MARK_SLOTS, SECTOR,
+    SEGMENT_LEN, all_entries, append, end_of, options, reopen, segment, sized_entries,
+    small_entries,
 };
 
 const COPY: &str = "/data/wal.before-repair-1";
@@ -16,6 +17,10 @@ const COPY: &str = "/data/wal.before-repair-1";
 const LAST_INDEX: u64 = 59;
 /// An offset among the entries of a full segment.
 const MID_SEGMENT: usize = 20_000;
+/// An offset behind all copies of the header and both mark slots, and before the frames.
+const BEHIND_HEADERS: usize = 12_000;
+/// A byte that is neither zero nor part of a valid record.
+const GARBAGE: u8 = 0xa5;
 
 /// A closed log of several segments with the entries 1 to [`LAST_INDEX`]. Those up to `commit` are known to be
 /// committed.
@@ -80,7 +85,9 @@ fn a_whole_or_torn_log_needs_no_repair() {
     assert_eq!(changes(&disk), before, "a plan changes nothing");
     let log = reopen(&disk).expect("opens");
     let used = end_of(&log);
-    disk.tamper(segment(used.segment().0), |bytes| bytes[used.offset() as usize + 8] = 1);
+    disk.tamper(segment(used.segment().0), |bytes| {
+        bytes[used.offset() as usize + FRAME_COUNT_OFFSET] = 1;
+    });
     drop(log);
     let torn = plan(&disk);
     assert!(
@@ -188,7 +195,7 @@ fn every_kind_of_damage_has_a_plan() {
             disk.sync_dir(Path::new(DIR)).expect("syncs");
         }),
         ("a header is gone", Weight::Acknowledged, |disk| {
-            disk.tamper(segment(2), |bytes| bytes[..12_000].fill(0));
+            disk.tamper(segment(2), |bytes| bytes[..BEHIND_HEADERS].fill(0));
         }),
         ("a file was cut", Weight::Acknowledged, |disk| {
             disk.tamper(segment(2), |bytes| bytes.truncate(MID_SEGMENT));
@@ -210,12 +217,15 @@ fn every_kind_of_damage_has_a_plan() {
             });
         }),
     ];
+
     for (name, weight, damage) in cases {
         let (disk, entries) = closed_log(0);
         damage(&disk);
         assert!(matches!(options(&disk).open_read_only(DIR), Err(Error::Corrupt { .. })), "{name}");
+
         let plan = plan(&disk);
         assert_eq!(plan.weight(), weight, "{name}: {plan}");
+
         let done = plan.apply(&lossy()).unwrap_or_else(|error| panic!("{name}: {error}: {plan}"));
         let log = reopen(&disk).unwrap_or_else(|error| panic!("{name}: {error}: {plan}"));
         assert_eq!(log.last_index(), done.last.index, "{name}");
@@ -228,7 +238,7 @@ fn every_kind_of_damage_has_a_plan() {
 #[test]
 fn a_log_without_a_beginning_cannot_be_kept() {
     let (disk, _) = closed_log(0);
-    disk.tamper(segment(1), |bytes| bytes[FRAMES_START + 12] ^= 1);
+    disk.tamper(segment(1), |bytes| bytes[FRAMES_START + FRAME_KIND_OFFSET] ^= 1);
     let plan = plan(&disk);
     assert_eq!(plan.remedy, Remedy::None);
     assert!(matches!(plan.apply(&lossy()), Err(RepairError::NoRemedy)));
@@ -276,6 +286,7 @@ fn a_crash_anywhere_in_a_repair_loses_nothing_more() {
         }
         disk.tamper(segment(damaged), |bytes| bytes[FRAMES_START + BLOCK] ^= 1);
         assert_eq!(matches!(plan(&disk).remedy, Remedy::Rebuild(_)), damaged == 4);
+
         let before = files(&disk, DIR);
         let expected = {
             let disk = disk.fork();
@@ -284,6 +295,7 @@ fn a_crash_anywhere_in_a_repair_loses_nothing_more() {
         };
         disk.record();
         plan(&disk).apply(&lossy()).expect("repairs");
+
         let (mut refused, mut opened) = (0, 0);
         for point in disk.crash_points() {
             for outcome in point.disk.outcomes(2) {
@@ -296,6 +308,7 @@ fn a_crash_anywhere_in_a_repair_loses_nothing_more() {
                         [path, &copy].map(|path| after.contents(path).as_ref() == Some(contents));
                     assert!(there.contains(&true), "{context}: {} is gone", path.display());
                 }
+
                 let log = match options(&after).open_read_only(DIR) {
                     Ok(_) => {
                         opened += 1;
@@ -311,6 +324,7 @@ fn a_crash_anywhere_in_a_repair_loses_nothing_more() {
                 assert_eq!(all_entries(&log), expected, "{context}");
             }
         }
+
         assert!(refused > 20 && opened > 2, "{refused} refused, {opened} opened");
     }
 }
@@ -369,8 +383,8 @@ fn an_unreadable_part_may_have_been_acknowledged() {
         }),
         ("its mark slots are gone, and what stood behind them", |disk, last, end| {
             disk.tamper(segment(last), |bytes| {
-                bytes[BLOCK..MARK_SLOTS[0] + SECTOR].fill(0xa5);
-                bytes[2 * BLOCK..MARK_SLOTS[1] + SECTOR].fill(0xa5);
+                bytes[BLOCK..MARK_SLOTS[0] + SECTOR].fill(GARBAGE);
+                bytes[2 * BLOCK..MARK_SLOTS[1] + SECTOR].fill(GARBAGE);
                 bytes[end..].fill(0);
             });
         }),
@@ -393,14 +407,17 @@ fn an_unreadable_part_may_have_been_acknowledged() {
             disk.tamper(segment(last + 1), |there| *there = bytes);
         }),
     ];
+
     for (name, damage) in cases {
         let (disk, entries) = killed_log(0);
         let last = options(&disk).open_read_only(DIR).expect("whole").end().segment().0;
         assert!(last > 1, "{last} segments");
         damage(&disk, last, FRAMES_START + 200);
+
         let plan = plan(&disk);
         assert_eq!(plan.weight(), Weight::Acknowledged, "{name}: {plan}");
         assert!(cut(&plan).lost.unseen, "{name}: {plan}");
+
         let refused = plan.apply(&ApplyOptions::new());
         assert!(matches!(refused, Err(RepairError::Loss { .. })), "{name}: {refused:?}");
         let kept = plan.apply(&lossy()).unwrap_or_else(|error| panic!("{name}: {error}")).last;

@@ -201,6 +201,7 @@ impl Sample {
             Ok(contents) => contents,
             Err(error) => return refused(error),
         };
+
         let model = &self.model;
         if contents.state != (model.metadata.clone(), model.hard_state, model.mark.clone()) {
             return Verdict::Lost(format!(
@@ -211,6 +212,7 @@ impl Sample {
         if contents.range.0 > model.released || contents.range.1 != model.last {
             return Verdict::Lost(format!("entries are {:?}", contents.range));
         }
+
         for (index, entry) in (contents.range.0..).zip(contents.entries) {
             match entry {
                 Ok(entry) if model.entries.get(&index) == Some(&entry) => {}
@@ -402,6 +404,7 @@ fn a_segment_deleted_doubled_renamed_or_swapped_is_refused_or_harmless() {
     let (mut tried, mut refused) = (0, 0);
     let mut count =
         |was_refused: bool| (tried, refused) = (tried + 1, refused + usize::from(was_refused));
+
     for &number in &sample.segments {
         let bytes = sample.disk.contents(segment(number)).expect("there");
         let put = |disk: &SimDisk, path: &Path, bytes: &[u8]| {
@@ -409,36 +412,43 @@ fn a_segment_deleted_doubled_renamed_or_swapped_is_refused_or_harmless() {
                 disk.create_new(path).and_then(|f| f.write_all_at(bytes, 0)).expect("no fault");
             }
         };
+
         let deleted = misplaced(sample, &format!("without segment {number}"), &|disk| {
             disk.remove(&segment(number)).expect("there");
         });
         assert!(deleted || !live.contains(&number), "segment {number} is not missed");
         count(deleted);
+
         for &name in names.iter().filter(|name| **name != number) {
             let there = sample.disk.contents(segment(name));
             let doubled = misplaced(sample, &format!("segment {number} also as {name}"), &|disk| {
                 put(disk, &segment(name), &bytes);
             });
             assert!(doubled, "segment {number} passes for {name}");
+
             let renamed = misplaced(sample, &format!("segment {number} as {name}"), &|disk| {
                 disk.rename(&segment(number), &segment(name)).expect("there");
             });
             assert!(renamed, "segment {number} passes for {name}");
+
             let swapped =
                 misplaced(sample, &format!("segments {number} and {name} swapped"), &|disk| {
                     put(disk, &segment(name), &bytes);
                     put(disk, &segment(number), &there.clone().unwrap_or_default());
                 });
             assert!(swapped, "segments {number} and {name} pass for each other");
+
             for refused in [doubled, renamed, swapped] {
                 count(refused);
             }
         }
+
         let foreign = Path::new(DIR).join(format!("{number:08x}.bak"));
         count(misplaced(sample, "a copy under a name that is not ours", &|disk| {
             put(disk, &foreign, &bytes);
         }));
     }
+
     // Each pair of segments missing.
     for (nth, first) in sample.segments.iter().enumerate() {
         for second in &sample.segments[nth + 1..] {
@@ -448,6 +458,7 @@ fn a_segment_deleted_doubled_renamed_or_swapped_is_refused_or_harmless() {
             }));
         }
     }
+
     print_counts("segments deleted, doubled, renamed, swapped", tried, refused);
 }
 
@@ -478,6 +489,7 @@ fn a_damaged_snapshot_is_never_given_out() {
     let path = &sample.snapshot;
     let len = sample.disk.contents(path).expect("there").len();
     assert!(snapshot_is_whole(sample, "as it was", |_| ()));
+
     let mut tried = 0;
     for bit in 0..len * 8 {
         let whole = snapshot_is_whole(sample, &format!("bit {bit} flipped"), |disk| {
@@ -486,6 +498,7 @@ fn a_damaged_snapshot_is_never_given_out() {
         assert!(!whole, "bit {bit} is under no checksum");
         tried += 1;
     }
+
     for cut in 0..len {
         let whole = snapshot_is_whole(sample, &format!("cut to {cut}"), |disk| {
             disk.tamper(path, |bytes| bytes.truncate(cut));
@@ -493,6 +506,7 @@ fn a_damaged_snapshot_is_never_given_out() {
         assert!(!whole, "cut to {cut}");
         tried += 1;
     }
+
     for sector in 0..len.div_ceil(SECTOR) {
         let whole = snapshot_is_whole(sample, &format!("sector {sector} zeroed"), |disk| {
             disk.tamper(path, |bytes| {
@@ -503,6 +517,7 @@ fn a_damaged_snapshot_is_never_given_out() {
         assert!(!whole, "sector {sector} zeroed");
         tried += 1;
     }
+
     for name in ["000000000000003b-0000000000000001.snap", "000000000000003a-0000000000000002.snap"]
     {
         for doubled in [false, true] {
@@ -519,6 +534,7 @@ fn a_damaged_snapshot_is_never_given_out() {
             tried += 1;
         }
     }
+
     assert!(!snapshot_is_whole(sample, "deleted", |disk| disk.remove(path).expect("there")));
     print_counts("snapshot file flipped, cut, zeroed, misplaced", tried + 1, tried - 1);
 }

@@ -90,10 +90,12 @@ impl OwnedBatch {
         let mut step = Self::default();
         let term = model.hard_state.term.max(1) + u64::from(rng.u8(..5) == 0);
         let mut last = model.last;
+
         if rng.u8(..12) == 0 {
             last = model.covered().max(model.last.saturating_sub(3)) + rng.u64(..6);
             step.install = Some(SnapshotMark::new(last, term, vec![rng.u8(..); rng.usize(..40)]));
         }
+
         let covered = step.install.as_ref().map_or(model.covered(), |mark| mark.index);
         if rng.u8(..5) > 0 {
             let overwrites = rng.u8(..5) == 0 && step.install.is_none();
@@ -106,6 +108,7 @@ impl OwnedBatch {
                 .collect();
             last = first + count - 1;
         }
+
         if rng.bool() {
             step.hard_state =
                 Some(HardState { term, vote: rng.u64(..4), commit: last.min(covered + 2) });
@@ -113,6 +116,7 @@ impl OwnedBatch {
         if rng.u8(..10) == 0 {
             step.metadata = Some(vec![rng.u8(..); rng.usize(..100)]);
         }
+
         if rng.u8(..6) == 0 && last > covered {
             let mut after = model.clone();
             after.apply(&step.batch());
@@ -120,6 +124,7 @@ impl OwnedBatch {
             let held = after.entries.get(&index).map_or(term, |entry| entry.term);
             step.compact = Some(SnapshotMark::new(index, held, "conf"));
         }
+
         if step.batch().is_empty() {
             step.hard_state = Some(HardState { term, vote: 1, commit: 0 });
         }
@@ -142,11 +147,13 @@ fn record_workload(seed: u64, count: usize) -> Recording {
     let log = options(&disk).create(DIR, b"first").expect("no fault");
     disk.note("created");
     let mut states = vec![Model { metadata: b"first".to_vec(), ..Model::default() }];
+
     for number in 1..=count {
         let mut model = states[number - 1].clone();
         let step = OwnedBatch::random(&model, &mut rng);
         model.apply(&step.batch());
         states.push(model);
+
         disk.note(format!("begun {number}"));
         let ticket = log
             .append(&step.batch())
@@ -155,6 +162,7 @@ fn record_workload(seed: u64, count: usize) -> Recording {
             log.wait(ticket).expect("no fault");
             disk.note(format!("acknowledged {number}"));
         }
+
         match rng.u8(..12) {
             0 => drop(log.idle().expect("no fault")),
             1 => drop(log.prepare().expect("no fault")),
@@ -164,6 +172,7 @@ fn record_workload(seed: u64, count: usize) -> Recording {
         }
         assert!(states[number].matches(&log), "seed {seed}, batch {number}");
     }
+
     if rng.bool() {
         log.close().expect("no fault");
         disk.note(format!("acknowledged {count}"));
@@ -254,6 +263,7 @@ fn a_power_cut_during_recovery_loses_nothing_either() {
                 continue;
             }
             let promise = Promise::of(&point);
+
             for outcome in [Unsynced::Kept, Unsynced::Random(nth as u64)] {
                 let context = format!("seed {seed}, change {}, {outcome:?}", point.changes);
                 let after = point.disk.fork().reboot(outcome);
@@ -261,6 +271,7 @@ fn a_power_cut_during_recovery_loses_nothing_either() {
                 let Some((log, found)) = promise.check(&after, &states, &context) else { continue };
                 after.note("opened");
                 drop(log);
+
                 for second in after.crash_points() {
                     let opened = second.notes.iter().any(|note| note == "opened");
                     for outcome in second.disk.outcomes(1) {
@@ -319,6 +330,7 @@ fn the_first_failed_write_or_sync_is_the_last() {
             let log = options(&disk).create(DIR, b"").expect("no fault yet");
             let before = disk.count(op);
             disk.fail_nth(op, nth, fault);
+
             let mut acknowledged = 0;
             let mut failed = None;
             for index in 1..=25 {
@@ -330,11 +342,13 @@ fn the_first_failed_write_or_sync_is_the_last() {
                     }
                 }
             }
+
             let Some(error) = failed else {
                 assert!(disk.count(op) - before < nth, "{op:?} {nth} failed and nobody was told");
                 assert!(nth > 1, "{op:?} was never done");
                 break;
             };
+
             let context = format!("{op:?} {nth} {fault:?}: {error}");
             let retryable = matches!(error, Error::NoSpace { .. } | Error::NotPrepared { .. });
             if !retryable {
@@ -352,6 +366,7 @@ fn the_first_failed_write_or_sync_is_the_last() {
                 drop(log);
                 assert_eq!(disk.count(Op::Sync), syncs, "{context}: synced again after a failure");
             }
+
             for outcome in disk.outcomes(4) {
                 let log = options(&disk.fork().reboot(outcome)).open(DIR);
                 let log = log.unwrap_or_else(|e| panic!("{context}, {outcome:?}: {e}"));
@@ -404,6 +419,7 @@ fn a_ticket_resolves_after_the_sync_of_what_was_written() {
         log.wait(ticket).expect("no fault");
         disk.note("durable");
     }
+
     let mut unsynced = std::collections::BTreeSet::new();
     let mut resolved = 0;
     for event in disk.trace() {
@@ -424,6 +440,7 @@ fn a_ticket_resolves_after_the_sync_of_what_was_written() {
             _ => {}
         }
     }
+
     assert_eq!(resolved, 25);
 }
 
@@ -471,6 +488,7 @@ fn a_sector_that_rots_after_a_recovery_is_noticed_or_was_not_needed() {
             };
             let killed = recovered.kill(); // before the log could close itself
             drop(log);
+
             for name in killed.list(Path::new(DIR)).expect("no fault") {
                 let path = Path::new(DIR).join(name);
                 let bytes = killed.contents(&path).unwrap_or_default();
@@ -480,6 +498,7 @@ fn a_sector_that_rots_after_a_recovery_is_noticed_or_was_not_needed() {
                     if bytes[range.clone()].iter().all(|byte| *byte == 0) {
                         continue;
                     }
+
                     let rotten = killed.fork();
                     assert!(rotten.tamper(&path, |bytes| bytes[range].fill(0)));
                     match options(&rotten).verify(true).open(DIR) {
@@ -495,5 +514,6 @@ fn a_sector_that_rots_after_a_recovery_is_noticed_or_was_not_needed() {
             }
         }
     }
+
     assert!(refused > 100, "only {refused} were refused");
 }

@@ -25,6 +25,7 @@ impl Side {
         let path = |rng: &mut fastrand::Rng| self.dir.join(["a", "b", "c", "d"][rng.usize(..4)]);
         let (offset, len) = (rng.u64(..3000), rng.usize(1..1500));
         let action = rng.u8(..12);
+
         let mut access = Access::ReadWrite;
         let opened = match action {
             0 => self.vfs.create_new(&path(rng)),
@@ -46,6 +47,7 @@ impl Side {
                 let file = rng.usize(..self.files.len().max(1));
                 let fill = rng.u8(..);
                 let Some((file, access)) = self.files.get(file) else { return String::new() };
+
                 // A view through a read-only handle may fail after a rename, because the file may be overwritten. So
                 // such handles use read calls.
                 let action = if action == 9 && *access == Access::Read { 8 } else { action };
@@ -68,6 +70,7 @@ impl Side {
                 };
             }
         };
+
         describe(opened.map(|file| self.files.push((file, access))))
     }
 }

@@ -21,6 +21,8 @@ const HEADER_CRC_OFFSET: usize = 36;
 const CHUNK: usize = 64 << 10;
 const CHUNK_WITH_HEAD: usize = CHUNK + 8;
 const FOOTER: usize = 20;
+/// An offset in the content of the first chunk.
+const IN_FIRST_CHUNK: usize = 100;
 
 struct Fixture {
     store: SnapshotStore,
@@ -258,7 +260,7 @@ fn the_newest_marked_and_intact_snapshot_is_used_and_damaged_ones_are_set_aside(
     }
     let damaged = local.dir.join("000000000000001e-0000000000000001.snap");
     let mut bytes = fs::read(&damaged).expect("reads");
-    bytes[100] ^= 1;
+    bytes[IN_FIRST_CHUNK] ^= 1;
     fs::write(&damaged, bytes).expect("writes");
     let has_mark = |index, term| index != 40 && term == 1;
     assert_eq!(
@@ -283,7 +285,7 @@ fn a_read_only_store_changes_nothing() {
     put(&local.store, 20, 1, &content(300));
     let damaged = local.dir.join("0000000000000014-0000000000000001.snap");
     let mut bytes = fs::read(&damaged).expect("reads");
-    bytes[100] ^= 1;
+    bytes[IN_FIRST_CHUNK] ^= 1;
     fs::write(&damaged, bytes).expect("writes");
     let unfinished = local.dir.join("000000000000001e-0000000000000001.snap.tmp");
     fs::write(&unfinished, "").expect("writes");

@@ -134,12 +134,14 @@ fn a_failed_step_leaves_no_file() {
             let store = open(&disk).expect("no fault yet");
             let before = disk.count(op);
             disk.fail_nth(op, nth, fault);
+
             let done = put(&store, INDEX, &content(1));
             if disk.count(op) - before < nth {
                 done.expect("the fault was never due");
                 assert!(nth > 1, "{op:?} was never done");
                 break;
             }
+
             done.expect_err("planned");
             assert_eq!(disk.count(op) - before, nth, "{op:?} was done again after its failure");
             assert!(store.list().is_empty());
@@ -148,6 +150,7 @@ fn a_failed_step_leaves_no_file() {
                 [""; 0],
                 "{op:?} {nth} {fault:?}"
             );
+
             put(&store, INDEX, &content(2)).expect("another file, another try");
             assert_eq!(get(&store, INDEX).expect("reads"), Some(content(2)));
         }

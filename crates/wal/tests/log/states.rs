@@ -43,6 +43,7 @@ fn enumerate(workload: &str) {
         play(&mut player);
         player.into_recording()
     };
+
     if let Some((wanted, seed, crashes)) = replay() {
         if wanted == name {
             let mut checker = Checker::new(u64::MAX, Some(crashes));
@@ -52,6 +53,7 @@ fn enumerate(workload: &str) {
         }
         return;
     }
+
     let mut checker = Checker::new(share, None);
     let first = oarlock_ports::seeds::first().unwrap_or(0);
     let (mut seeds, mut seeds_without_new_states) = (0, 0);
@@ -60,10 +62,12 @@ fn enumerate(workload: &str) {
         let points = recording.disk.crash_points().count() as u64;
         // Divides the workload's share of states among about four seeds and their crash points.
         let most = (share / (4 * points)).clamp(12, 1024) as usize;
+
         checker.name = format!("{name}/{seed}");
         let before = checker.counts.states;
         checker.check_recording(&recording, most, seed);
         seeds += 1;
+
         // Two seeds may give the same states. Many such seeds in a row mean that there are no other states.
         seeds_without_new_states =
             if checker.counts.states > before { 0 } else { seeds_without_new_states + 1 };
@@ -72,6 +76,7 @@ fn enumerate(workload: &str) {
             break;
         }
     }
+
     let checker::Counts { states, points, nested, torn, rewritten } = checker.counts;
     println!(
         "states: {name}: {states} of {seeds} seeds and {points} crash points; {nested} inside a recovery, \

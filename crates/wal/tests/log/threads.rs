@@ -60,6 +60,7 @@ fn every_wait_ends_while_callers_come_and_go() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     let next = parking_lot::Mutex::new(1);
+
     thread::scope(|scope| {
         for seed in 0..8 {
             let (log, next) = (&log, &next);
@@ -72,6 +73,7 @@ fn every_wait_ends_while_callers_come_and_go() {
                         *next += 1;
                         ticket.expect("appends")
                     };
+
                     if rng.u8(..4) == 0 {
                         thread::sleep(Duration::from_micros(rng.u64(..300)));
                     }
@@ -83,6 +85,7 @@ fn every_wait_ends_while_callers_come_and_go() {
         }
     });
     log.sync().expect("syncs");
+
     let last = *next.lock() - 1;
     let log = reopen(&disk.reboot(Unsynced::Lost)).expect("opens");
     assert_eq!(log.last_index(), last);
@@ -139,6 +142,7 @@ fn writers_and_readers_do_not_disturb_each_other() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     let _maintainer = Maintainer::spawn(&log).expect("starts");
+
     thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for index in (1..=300).step_by(3) {
@@ -149,6 +153,7 @@ fn writers_and_readers_do_not_disturb_each_other() {
                 }
             }
         });
+
         for _ in 0..2 {
             scope.spawn(|| {
                 while log.last_index() < 300 {
@@ -162,6 +167,7 @@ fn writers_and_readers_do_not_disturb_each_other() {
         }
         writer.join().expect("no panic");
     });
+
     log.close().expect("closes");
     assert_eq!(reopen(&disk).expect("opens").last_index(), 300);
 }

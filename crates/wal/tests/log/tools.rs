@@ -10,8 +10,9 @@ use oarlock_wal::{Batch, Content, Error, Follow, News, Options, SnapshotMark, Vf
 use parking_lot::Mutex;
 
 use crate::util::{
-    DIR, FRAMES_START, LOG_ID, SEGMENT_SIZE, TENTH_OF_SEGMENT, all_entries, append, end_of,
-    options, reopen, segment, sized_entries, small_entries,
+    DIR, FRAME_COUNT_OFFSET, FRAME_KIND_OFFSET, FRAMES_START, LOG_ID, SEGMENT_SIZE,
+    TENTH_OF_SEGMENT, all_entries, append, end_of, options, reopen, segment, sized_entries,
+    small_entries,
 };
 
 #[test]
@@ -78,7 +79,7 @@ fn read_only_changes_nothing() {
     append(&log, &Batch::of(&sized_entries(16..=22, 1, 1000)));
     append(&log, &Batch::compact(SnapshotMark::new(3, 1, "conf")));
     let used = end_of(&log).offset() as usize;
-    disk.tamper(segment(2), |bytes| bytes[used + 8] = 1); // a frame that is being written
+    disk.tamper(segment(2), |bytes| bytes[used + FRAME_COUNT_OFFSET] = 1); // a frame that is being written
     let changes = |disk: &SimDisk| {
         let kinds =
             [Op::Write, Op::Create, Op::Sync, Op::SyncDir, Op::Remove, Op::Rename, Op::Lock];
@@ -122,7 +123,8 @@ fn a_dump_shows_every_record_and_where_it_cannot_go_on() {
     assert!(lines[0].contains("segment of 32768 B") && lines[0].contains("mark 1:"), "{lines:#?}");
     assert!(lines[1].contains("checkpoint") && lines[2].contains("entries 1..=3"), "{lines:#?}");
     assert!(lines[3].contains("compact: index 2 of term 1"), "{lines:#?}");
-    disk.tamper(segment(1), |bytes| bytes[FRAMES_START + 72] ^= 1);
+    let in_entries_frame = FRAMES_START + 72;
+    disk.tamper(segment(1), |bytes| bytes[in_entries_frame] ^= 1);
     let records: Vec<_> = dump(&disk).collect();
     let [Ok(_), Ok(_), Err(Error::Corrupt { .. }), Ok(after)] = &records[..] else {
         panic!("{records:#?}");
@@ -240,7 +242,9 @@ fn a_follower_sees_every_batch_once_across_rolls_and_restarts() {
     assert!(used.segment().0 > 2, "it has rolled");
 
     // A batch that is not whole is not shown, and what takes its place after a recovery is.
-    disk.tamper(segment(used.segment().0), |bytes| bytes[used.offset() as usize + 8] = 1);
+    disk.tamper(segment(used.segment().0), |bytes| {
+        bytes[used.offset() as usize + FRAME_COUNT_OFFSET] = 1;
+    });
     assert_eq!(poll_all(&mut follow), (vec![], 0));
     drop(log);
     // The log was closed, so only `verify` looks at its tail.
@@ -276,7 +280,8 @@ fn a_follower_stops_at_damage_and_names_it() {
         append(&log, &Batch::of(&sized_entries(first..first + 4, 1, 1500)));
     }
     log.close().expect("closes");
-    disk.tamper(segment(1), |bytes| bytes[15_000] ^= 1);
+    let in_first_batch = 15_000;
+    disk.tamper(segment(1), |bytes| bytes[in_first_batch] ^= 1);
     let mut follow = options(&disk).follow(DIR).expect("follows");
     let error = loop {
         match follow.poll() {
@@ -298,7 +303,9 @@ fn an_examination_tells_a_batch_being_written_from_a_torn_one() {
     let log = options(&disk).create(DIR, b"me").expect("creates");
     append(&log, &Batch::of(&sized_entries(1..=15, 1, 1000)));
     let used = end_of(&log);
-    disk.tamper(segment(1), |bytes| bytes[used.offset() as usize + 8] = 1);
+    disk.tamper(segment(1), |bytes| {
+        bytes[used.offset() as usize + FRAME_COUNT_OFFSET] = 1;
+    });
     let examine = |disk: &SimDisk| {
         let seen = Arc::new(Mutex::new((0, 0)));
         let reported = seen.clone();
@@ -339,11 +346,14 @@ fn an_examination_tells_a_batch_being_written_from_a_torn_one() {
     let [report] = &found.snapshots[..] else { panic!("{found:?}") };
     let SnapshotState::Whole { covers } = report.state else { panic!("{report:?}") };
     assert_eq!(covers.index, 50);
-    disk.tamper(&report.path, |bytes| bytes[70_000] ^= 1);
+    let in_second_chunk = 70_000;
+    disk.tamper(&report.path, |bytes| bytes[in_second_chunk] ^= 1);
     let found = examine(&disk);
     assert!(!found.is_whole() && found.log.is_ok(), "{found:?}");
     assert!(matches!(found.snapshots[0].state, SnapshotState::Damaged { .. }));
-    disk.tamper(segment(end_of(&log).segment().0), |bytes| bytes[FRAMES_START + 12] ^= 1);
+    disk.tamper(segment(end_of(&log).segment().0), |bytes| {
+        bytes[FRAMES_START + FRAME_KIND_OFFSET] ^= 1;
+    });
     assert!(matches!(examine(&disk).log, Err(Error::Corrupt { .. })));
 }
 
@@ -354,6 +364,7 @@ fn readers_beside_a_writer_that_recycles_see_no_damage() {
     let options = Options::new().segment_size(SEGMENT_SIZE);
     let log = options.create(tmp.path(), b"").expect("creates");
     append(&log, &Batch::of(&sized_entries(1..=5, 1, TENTH_OF_SEGMENT)));
+
     let (stop, read) = (AtomicBool::new(false), AtomicU64::new(0));
     let stopped = || stop.load(Ordering::Relaxed);
     std::thread::scope(|scope| {
@@ -375,6 +386,7 @@ fn readers_beside_a_writer_that_recycles_see_no_damage() {
                 follow.poll().expect("no damage");
             }
         });
+
         let end = Instant::now() + Duration::from_secs(3);
         let mut next = 6;
         let done = |read: u64| Instant::now() > end && read > 1000 && log.stats().rolls > 10;
@@ -393,5 +405,6 @@ fn readers_beside_a_writer_that_recycles_see_no_damage() {
         }
         stop.store(true, Ordering::Relaxed);
     });
+
     assert!(log.stats().rolls > 10, "{:?}", log.stats());
 }

@@ -162,6 +162,7 @@ fn a_read_never_joins_entries_that_were_replaced_with_their_successors() {
             );
         },
     ];
+
     for change in changes {
         let (terms, ended) = visit_during(change);
         assert!(
@@ -169,6 +170,7 @@ fn a_read_never_joins_entries_that_were_replaced_with_their_successors() {
             "W12: {terms:?}, {ended:?}"
         );
     }
+
     // Changes that the read has not reached are no reason to end it.
     let (terms, ended) = visit_during(|log| {
         for first in [1050, 900, 1001] {

@@ -24,6 +24,10 @@ pub(crate) const SLOT_LEN: usize = 48;
 pub(crate) const MARK_SLOTS: [usize; 2] = [BLOCK + SECTOR, 2 * BLOCK + SECTOR];
 pub(crate) const FRAMES_START: usize = 3 * BLOCK;
 pub(crate) const FRAME_HEADER: usize = 40;
+/// Where a frame's header has the number of its entries.
+pub(crate) const FRAME_COUNT_OFFSET: usize = 8;
+/// Where a frame's header has its kind.
+pub(crate) const FRAME_KIND_OFFSET: usize = 12;
 pub(crate) const ENTRY_HEADER: usize = 16;
 
 /// The capacity of a disk with room for so many segments and the lock file, and for nothing else.
@@ -150,6 +154,7 @@ impl Model {
         let differs = |what: &str, log: &dyn std::fmt::Debug, model: &dyn std::fmt::Debug| {
             Some(format!("{what}: log {log:?}, model {model:?}"))
         };
+
         if last != self.last {
             return differs("last index", &last, &self.last);
         }
@@ -165,6 +170,7 @@ impl Model {
         if first < oldest || first > oldest.max(self.released).max(1) {
             return differs("first index", &first, &(oldest, self.released));
         }
+
         let read = match log.entries(first..last + 1, u64::MAX) {
             Ok(read) => read,
             Err(error) => return differs("reading", &error, &()),
@@ -172,6 +178,7 @@ impl Model {
         if !read.iter().eq(self.entries.range(first..).map(|(_, e)| e)) {
             return Some(format!("entries {first}..={last} differ"));
         }
+
         for entry in &read {
             match log.term(entry.index) {
                 Ok(term) if term == entry.term => {}
@@ -184,6 +191,7 @@ impl Model {
         {
             return differs("term before the first", &log.term(first - 1).ok(), &base);
         }
+
         None
     }
 }

@@ -24,15 +24,18 @@ fn a_torn_write_of_pieces_is_one_batch() {
     let state = HardState { term: 3, vote: 1, commit: 2 };
     let batch = Batch { hard_state: Some(state), ..Batch::of(&entries) };
     let disk = disk.kill();
+
     let mut seen = [0; 2];
     for bytes in (0..85_000).step_by(997).chain(84_100..84_400) {
         let disk = disk.fork();
         let log = options_of(&disk).open(DIR).expect("opens");
+
         let writes = disk.count(Op::Write);
         disk.cut_power_after_bytes(bytes);
         let _ = log.append(&batch);
         assert_eq!(disk.count(Op::Write), writes + 1, "one write a batch");
         drop(log);
+
         let log =
             options_of(&disk.reboot(Unsynced::Kept)).open(DIR).expect("a torn tail is no damage");
         let whole = log.last_index() == 10;
@@ -43,6 +46,7 @@ fn a_torn_write_of_pieces_is_one_batch() {
         }
         seen[usize::from(whole)] += 1;
     }
+
     assert!(seen[0] > 80 && seen[1] > 10, "{seen:?}");
 }
 

@@ -29,10 +29,12 @@ async fn try_seed(seed: u64) -> TestResult {
     let (mut rng, mut disk) = (fastrand::Rng::with_seed(seed), SimDisk::new());
     let mut log = open(&disk).await?;
     log.blocking_append(entries(1, 0..3)).await?;
+
     for step in 0..30 {
         let (before, dice) = (observe(&mut log).await?, rng.u8(..9));
         let end = log.get_log_state().await?.last_log_id.next_index();
         let index = rng.u64(..end + 2);
+
         let is_done = match dice {
             0 | 1 => log.blocking_append(entries(1, end..end + 2)).await.is_ok(),
             2 => log.blocking_append(entries(1, index..index + 1)).await.is_ok(),
@@ -47,13 +49,16 @@ async fn try_seed(seed: u64) -> TestResult {
                 false
             }
         };
+
         let after = observe(&mut log).await?;
         assert!(is_done || after == before, "R5: seed {seed}, step {step}");
+
         if rng.u8(..4) == 0 {
             disk = disk.reboot(Unsynced::Lost);
             log = open(&disk).await?;
             assert_eq!(observe(&mut log).await?, after, "R5: seed {seed}, step {step}");
         }
+
         let first = log.get_log_state().await?.last_purged_log_id.next_index();
         let committed = first..log.read_committed().await?.next_index();
         if log.try_get_log_entries(committed.clone()).await? != entries(1, committed) {

@@ -70,6 +70,7 @@ impl Model {
 /// Runs a step, and adds the states that the log passes through to `history`.
 async fn run(step: &Step, log: &mut LogStore<Types>, history: &mut Vec<Model>) -> TestResult {
     let mut model = history.last().cloned().unwrap_or_default();
+
     match *step {
         Step::Vote { term } => {
             let vote = Vote::new_committed(term, LEADER);
@@ -98,6 +99,7 @@ async fn run(step: &Step, log: &mut LogStore<Types>, history: &mut Vec<Model>) -
             model.entries.retain(|entry| entry.log_id.index > index);
         }
     }
+
     history.push(model);
     Ok(())
 }

@@ -250,12 +250,14 @@ impl Checker {
         let opened = options(&opening).open(DIR);
         let killed = opening.kill();
         drop(opened); // closes nothing: its disk is gone
+
         let (log, found) = self.open(recording, &killed, window, true);
         let next = recording.history[found].last + 1;
         let entries = sized_entries(next..next + 1, LATER_TERM, 600);
         if let Err(error) = log.append(&Batch::of(&entries)) {
             self.fail(format_args!("after a kill in the recovery: {error}"));
         }
+
         let only = Window { promised: found, begun: found, ..window };
         for outcome in killed.every_outcome(4, digest) {
             let log = match options(&killed.after(outcome)).open(DIR) {
@@ -264,6 +266,7 @@ impl Checker {
                     self.fail(format_args!("killed in the recovery, {outcome:?}: {error}"))
                 }
             };
+
             let written =
                 log.last_index() == next && log.entry(next).is_ok_and(|e| e == entries[0]);
             if let Err(why) = matching_state(&log, &recording.history, only)
