@@ -107,7 +107,7 @@ mod tests {
     fn positions_order_across_segments() {
         let early = Lsn::new(SegmentId(1), u32::MAX);
         let late = Lsn::new(SegmentId(2), 0);
-        assert!(Lsn::default() < early && early < late);
+        assert!(Lsn::default() < early && early < late, "{early}, {late}");
         assert_eq!((late.segment(), late.offset()), (SegmentId(2), 0));
         assert_eq!(early.to_string(), "00000001:ffffffff");
     }

@@ -200,6 +200,9 @@ async fn store_varying(
 async fn an_accepted_request_is_stored_although_its_serialization_varies() -> TestResult {
     let binary = store_varying(simulated(&SimDisk::new())).await?;
     let json = store_varying(simulated(&SimDisk::new()).encoding::<Json>()).await?;
-    assert!(binary.contains(&4) && binary.contains(&16_000) && json.contains(&4));
+    assert!(
+        binary.contains(&4) && binary.contains(&16_000) && json.contains(&4),
+        "{binary:?}, {json:?}"
+    );
     Ok(())
 }

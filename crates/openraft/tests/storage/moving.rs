@@ -3,6 +3,7 @@
 use std::io::Read;
 use std::sync::Arc;
 
+use assert_matches::assert_matches;
 use oarlock_openraft::v0_10::{DiskSnapshots, LogStore};
 use oarlock_openraft::{Error, Json};
 use oarlock_wal::testing::{SimDisk, Unsynced};
@@ -66,26 +67,26 @@ async fn a_lost_log_of_openraft_is_refused_and_nothing_is_created() -> TestResul
         matches!(Store::open_existing(&options, DIR, empty).await, Err(Error::LogMissing { .. })),
         "R6"
     );
-    assert!(matches!(
-        Store::create(&options, DIR, has_run.clone()).await,
-        Err(Error::LogMissing { .. })
-    ));
+    assert_matches!(
+        Store::create(&options, DIR, has_run.clone()).await.err(),
+        Some(Error::LogMissing { .. })
+    );
     assert!(disk.list("/data".as_ref()).is_err(), "R6");
 
     Store::create(&options, DIR, Words::default()).await?;
-    assert!(matches!(
-        Store::open_existing(&options, DIR, has_run).await,
-        Err(Error::LogMissing { .. })
-    ));
+    assert_matches!(
+        Store::open_existing(&options, DIR, has_run).await.err(),
+        Some(Error::LogMissing { .. })
+    );
     Store::create(&options, DIR, Words::default()).await?.0.purge(id(3)).await?;
-    assert!(matches!(
-        Store::create(&options, DIR, Words::default()).await,
-        Err(Error::LogExists { .. })
-    ));
-    assert!(matches!(
-        Store::open_existing(&options, DIR, Words::default()).await,
-        Err(Error::Compacted { first: 4 })
-    ));
+    assert_matches!(
+        Store::create(&options, DIR, Words::default()).await.err(),
+        Some(Error::LogExists { .. })
+    );
+    assert_matches!(
+        Store::open_existing(&options, DIR, Words::default()).await.err(),
+        Some(Error::Compacted { first: 4 })
+    );
     Ok(())
 }
 
@@ -140,7 +141,7 @@ async fn a_source_that_does_not_fit_the_state_machine_is_refused() -> TestResult
             let imported = Store::import(&simulated(&disk), DIR, &mut old, &mut machine).await;
             assert_eq!(imported.is_ok(), disk.list(DIR.as_ref()).is_ok());
             if index < purged {
-                assert!(matches!(imported, Err(Error::Compacted { .. })));
+                assert_matches!(imported, Err(Error::Compacted { .. }));
             } else if index > 7 || term > 1 {
                 assert!(matches!(imported, Err(Error::SourceBehind { .. })), "R7");
             } else {
@@ -158,9 +159,9 @@ async fn a_log_with_only_a_vote_refuses_the_wrong_encoding() -> TestResult {
     Store::open(options(&disk), "/json").await?.save_vote(&vote).await?;
     Store::create(&simulated(&disk), DIR, Words::default()).await?.0.save_vote(&vote).await?;
     let as_binary = Store::open_existing(&simulated(&disk), "/json", Words::default()).await;
-    assert!(matches!(as_binary, Err(Error::WrongEncoding { stored, .. }) if stored == "JSON"));
+    assert_matches!(as_binary.err(), Some(Error::WrongEncoding { stored, .. }) if stored == "JSON");
     let as_json = Store::open(options(&disk), DIR).await;
-    assert!(matches!(as_json, Err(Error::WrongEncoding { stored, .. }) if stored == "MessagePack"));
+    assert_matches!(as_json, Err(Error::WrongEncoding { stored, .. }) if stored == "MessagePack");
     let json = simulated(&disk).encoding::<Json>();
     let (mut log, _) = Store::open_existing(&json, "/json", Words::default()).await?;
     assert_eq!(log.read_vote().await?, Some(vote));

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use assert_matches::assert_matches;
 use oarlock_openraft::v0_10::DiskSnapshots;
 use oarlock_openraft::{Encoding, Error, Json, MessagePack, Options};
 use oarlock_wal::repair::ApplyOptions;
@@ -76,7 +77,7 @@ async fn the_snapshots_of_another_log_are_refused() -> TestResult {
     restart(&disk, "/a", SNAPSHOTS).await?;
 
     // A refused start claims nothing, and a first one does so before any snapshot.
-    assert!(matches!(restart(&disk, "/a", "/new").await, Err(Error::Compacted { .. })));
+    assert_matches!(restart(&disk, "/a", "/new").await.err(), Some(Error::Compacted { .. }));
     create(&disk, "/c", "/new").await?;
     assert!(is_owned_by(create(&disk, "/d", "/new").await, "/c"), "R10");
     create(&disk, "/d", "/its-own").await?;
@@ -195,7 +196,10 @@ async fn a_damaged_snapshot_is_built_again_if_the_state_is_whole() -> TestResult
         assert_eq!(disk.contents(FILE).as_ref(), Some(&whole), "R9: byte {at}");
     }
     disk.remove(FILE.as_ref())?;
-    assert!(matches!(restart(&disk.fork(), "/a", SNAPSHOTS).await, Err(Error::Compacted { .. })));
+    assert_matches!(
+        restart(&disk.fork(), "/a", SNAPSHOTS).await.err(),
+        Some(Error::Compacted { .. })
+    );
     machine.get_current_snapshot().await?;
     assert_eq!(disk.contents(FILE), Some(whole), "R9");
     Ok(())

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use assert_matches::assert_matches;
 use futures_util::{Stream, StreamExt};
 use oarlock_openraft::v0_10::{DiskSnapshots, LogStore};
 use oarlock_wal::testing::{SimDisk, Unsynced};
@@ -114,9 +115,7 @@ async fn the_log_of_the_example_opens_and_each_call_survives_a_power_cut() -> Te
     assert_eq!(log.read_vote().await?, Some(Vote::new_committed(2, 2)));
     assert_eq!(log.read_committed().await?, Some(entry(1, 3).log_id));
     let read = log.try_get_log_entries(..).await?;
-    assert!(
-        matches!(&read[1].payload, EntryPayload::Membership(members) if members.voter_ids().eq([1, 2]))
-    );
+    assert_matches!(&read[1].payload, EntryPayload::Membership(members) if members.voter_ids().eq([1, 2]));
     assert_eq!([&read[0], &read[2]], [&entry(1, 2), &entry(1, 4)]);
     assert_eq!(read.len(), 3);
 
@@ -164,9 +163,7 @@ mod floats {
         let read = log.try_get_log_entries(..).await?;
         assert_eq!(read.len(), 50);
         for (index, entry) in (0..).zip(read) {
-            assert!(
-                matches!(entry.payload, EntryPayload::Normal(it) if it.0.to_bits() == float(index).to_bits())
-            );
+            assert_matches!(entry.payload, EntryPayload::Normal(it) if it.0.to_bits() == float(index).to_bits());
         }
         Ok(())
     }

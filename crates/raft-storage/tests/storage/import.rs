@@ -1,5 +1,6 @@
 //! Imports from a `MemStorage`, in every order of its indexes, with odd reads, and through power cuts.
 
+use assert_matches::assert_matches;
 use oarlock_raft_storage::{Error, wal};
 use oarlock_wal::Vfs;
 use oarlock_wal::testing::{SimDisk, Unsynced};
@@ -184,11 +185,11 @@ fn short_reads_are_continued_and_holes_huge_entries_and_a_running_source_are_ref
     let with_hole = Odd(source(0, 5, 1), |_, read| read.retain(|entry| entry.index != 5));
     let running = Odd(source(0, 5, 1), |source, _| source.wl().mut_hard_state().term += 1);
     for source in [with_hole, running] {
-        assert!(matches!(import(&disk, &source, 2, 0), Err(Error::Source(_))));
+        assert_matches!(import(&disk, &source, 2, 0), Err(Error::Source(_)));
     }
     let huge = import(&disk, &source(0, 5, 40_000), 2, 0);
     assert!(format!("{huge:?}").contains("larger segments"), "{huge:?}");
-    assert!(matches!(huge, Err(Error::Log(wal::Error::TooLarge { .. }))));
+    assert_matches!(huge, Err(Error::Log(wal::Error::TooLarge { .. })));
     let short = Odd(source(1, 5, 2), |_, read| read.truncate(1));
     import(&disk, &short, 2, 0).expect("imports");
     assert_eq!(all_entries(&open(&disk, 2).expect("opens").0), all_entries(&short.0));
@@ -198,7 +199,7 @@ fn short_reads_are_continued_and_holes_huge_entries_and_a_running_source_are_ref
 fn a_forgotten_term_is_not_guessed_and_an_invented_snapshot_is_refused() {
     let source = source(0, 5, 1);
     source.wl().compact(3).expect("there");
-    assert!(matches!(import(&SimDisk::new(), &source, 2, 0), Err(Error::Source(_))));
+    assert_matches!(import(&SimDisk::new(), &source, 2, 0), Err(Error::Source(_)));
     for (applied, covered, first) in [(2, 2, 3), (3, 0, 4)] {
         let disk = SimDisk::new();
         import(&disk, &source, applied, covered).expect("the advice works");
@@ -214,7 +215,7 @@ fn a_forgotten_term_is_not_guessed_and_an_invented_snapshot_is_refused() {
         &members_at(5),
         invented.as_ref(),
     );
-    assert!(matches!(refused, Err(Error::Source(_))));
+    assert_matches!(refused, Err(Error::Source(_)));
 }
 
 #[test]
@@ -308,7 +309,8 @@ fn members_from_the_other_side_of_a_conf_change_are_refused() {
             };
 
             assert_eq!([accepts(2, old, None), accepts(1, new, None)], [false; 2], "R7");
-            assert!(accepts(1, old, None) && accepts(2, new, None));
+            assert!(accepts(1, old, None), "{change_type:?} in {kind:?}");
+            assert!(accepts(2, new, None), "{change_type:?} in {kind:?}");
 
             let [before, after] = [1, 2].map(|index| snapshot(index, 1, new.clone()));
             let foreign = snapshot(2, 1, voters(&[1, 9]));
@@ -472,6 +474,7 @@ fn a_cluster_grows_after_the_import_of_a_log_that_begins_at_index_1() {
         talk(&mut all, 30);
         let conf = all[2].raw.store().initial_state().expect("known").conf_state;
         assert_eq!(sorted(conf), voters(&[1, 2, 3]), "R3");
-        assert!(all[2].received.is_some() && all_entries(all[0].raw.store()).starts_with(&entries));
+        assert_matches!(all[2].received, Some(_));
+        assert_eq!(all_entries(all[0].raw.store()).get(..entries.len()), Some(&entries[..]));
     }
 }

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use oarlock_raft_storage::{DiskStorage, Error, wal};
 use oarlock_wal::Vfs;
 use oarlock_wal::testing::{Op, SimDisk};
@@ -28,14 +29,14 @@ fn a_conf_state_that_was_not_stored_is_an_error_and_can_be_made_up_for() {
     for refused in [storage.create_snapshot(4, b""), storage.compact_applied(3)] {
         assert!(matches!(refused, Err(Error::ConfStateMissing { index: 3 })), "R3: {refused:?}");
     }
-    assert!(matches!(
+    assert_matches!(
         storage.set_conf_state(2, &voters(&[1, 2])),
         Err(Error::NoConfChange { index: 2 })
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         storage.set_conf_state(1, &voters(&[1, 2])),
         Err(Error::NoConfChange { index: 1 })
-    ));
+    );
     drop(storage);
     let refusal = open(&disk, 5).expect_err("R3").to_string();
     assert!(refusal.contains("Config::applied = 2"), "{refusal}");
@@ -65,7 +66,7 @@ fn a_joiner_that_never_learned_the_first_members_is_not_a_cluster_of_its_own() {
 fn entries_are_compacted_only_if_a_snapshot_or_a_database_has_them() {
     let (disk, storage) = founder();
     storage.set_conf_state(3, &voters(&[1, 2])).expect("writes");
-    assert!(matches!(storage.compact(3), Err(Error::NotCovered { index: 3 })));
+    assert_matches!(storage.compact(3), Err(Error::NotCovered { index: 3 }));
     storage.create_snapshot(2, b"two").and_then(|()| storage.compact(3)).expect("the advice works");
     let (_, restored, applied) = open(&disk.fork(), 0).expect("opens");
     assert_eq!((restored.map(|it| it.data.to_vec()), applied), (Some(b"two".to_vec()), 2));
@@ -75,16 +76,16 @@ fn entries_are_compacted_only_if_a_snapshot_or_a_database_has_them() {
         storage.snapshot(0, 1).is_err() && storage.needs_snapshot(4),
         "the old snapshot helps no follower"
     );
-    assert!(matches!(
+    assert_matches!(
         storage.create_snapshot(3, b""),
         Err(Error::SnapshotOutOfDate { index: 3, lowest: 4 })
-    ));
+    );
     let old = storage.apply_snapshot(&snapshot(3, 1, voters(&[1])));
-    assert!(matches!(old, Err(Error::SnapshotOutOfDate { .. })));
+    assert_matches!(old, Err(Error::SnapshotOutOfDate { .. }));
     drop(storage);
-    assert!(matches!(open(&disk, 3), Err(Error::Compacted { applied: 3, first: 5 })));
-    assert!(matches!(open(&disk, 6), Err(Error::BeyondLog { index: 6, last: 5 })));
-    assert!(matches!(open(&disk, 4), Ok((_, None, 4))));
+    assert_matches!(open(&disk, 3), Err(Error::Compacted { applied: 3, first: 5 }));
+    assert_matches!(open(&disk, 6), Err(Error::BeyondLog { index: 6, last: 5 }));
+    assert_matches!(open(&disk, 4), Ok((_, None, 4)));
 }
 
 #[test]
@@ -93,15 +94,15 @@ fn a_directory_of_another_member_or_program_or_without_its_log_is_refused() {
     storage.create_snapshot(2, b"two").expect("writes");
     storage.close().expect("closes");
     let other = options(&disk).open("/data", &mut Config::new(2));
-    assert!(matches!(other, Err(Error::OtherMember { owner: 1, given: 2 })));
+    assert_matches!(other, Err(Error::OtherMember { owner: 1, given: 2 }));
 
     let log = Path::new("/data/wal");
     disk.list(log)
         .expect("lists")
         .iter()
         .for_each(|name| disk.remove(&log.join(name)).expect("removes"));
-    assert!(matches!(open(&disk, 0), Err(Error::LogMissing { .. })));
-    assert!(matches!(open(&SimDisk::new(), 1), Err(Error::LogMissing { .. })));
+    assert_matches!(open(&disk, 0), Err(Error::LogMissing { .. }));
+    assert_matches!(open(&SimDisk::new(), 1), Err(Error::LogMissing { .. }));
 
     drop(
         wal::Options::new()
@@ -110,16 +111,16 @@ fn a_directory_of_another_member_or_program_or_without_its_log_is_refused() {
             .create(log, b"")
             .expect("creates"),
     );
-    assert!(matches!(open(&disk, 0), Err(Error::Foreign { .. })));
+    assert_matches!(open(&disk, 0), Err(Error::Foreign { .. }));
 }
 
 #[test]
 fn the_parts_of_a_ready_in_a_wrong_order_are_refused() {
     let (storage, _, applied) = open(&SimDisk::new(), 0).expect("creates");
-    assert!(matches!(
+    assert_matches!(
         storage.save(&[], Some(&hard_state(1, 0, 1))),
         Err(Error::BeyondLog { index: 1, last: 0 })
-    ));
+    );
     storage.initialize(voters(&[1])).expect("writes");
     let mut raw = RawNode::new(&Config { applied, ..Config::new(1) }, storage.clone(), &logger())
         .expect("valid");
@@ -130,7 +131,7 @@ fn the_parts_of_a_ready_in_a_wrong_order_are_refused() {
     raw.propose(Vec::new(), "x".into()).expect("a leader");
     let mut ready = raw.ready();
     assert_eq!(ready.take_entries().len(), 1);
-    assert!(matches!(storage.persist(&ready), Err(Error::EntriesTaken)));
+    assert_matches!(storage.persist(&ready), Err(Error::EntriesTaken));
 }
 
 #[test]
@@ -146,7 +147,8 @@ fn a_follower_acknowledges_no_entries_that_were_taken_out_of_a_ready_with_a_hard
         append.entries.push(entry(6, term, EntryNormal, 1));
         raw.step(append).expect("of a leader");
         let mut ready = raw.ready();
-        assert!(ready.hs().is_some() && ready.take_entries().len() == 1);
+        assert_matches!(ready.hs(), Some(_));
+        assert_eq!(ready.take_entries().len(), 1);
         assert!(matches!(storage.persist(&ready), Err(Error::EntriesTaken)), "R1: term {term}");
     }
 }
@@ -244,14 +246,15 @@ fn a_restart_creates_no_log_and_a_first_start_takes_no_used_one() {
         .0
         .initialize(voters(&[1]))
         .expect("writes");
-    assert!(matches!(options.create("/data", &mut config), Err(Error::LogExists { .. })));
+    assert_matches!(options.create("/data", &mut config), Err(Error::LogExists { .. }));
     options.open_existing("/data", &mut config).expect("the advice works");
 }
 
 #[test]
 fn no_second_snapshot_is_asked_for_while_one_is_written() {
     let (disk, storage) = founder();
-    assert!(storage.snapshot(0, 1).is_err() && storage.needs_snapshot(2));
+    assert_matches!(storage.snapshot(0, 1), Err(_));
+    assert!(storage.needs_snapshot(2));
     std::thread::scope(|scope| {
         let held = disk.hold_syncs();
         for _ in 0..2 {

@@ -3,6 +3,7 @@
 
 use std::sync::Mutex;
 
+use assert_matches::assert_matches;
 use oarlock_wal::testing::Unsynced;
 use raft::eraftpb::EntryType;
 use raft::{Config, StateRole};
@@ -53,9 +54,7 @@ fn the_context_of_a_proposal_reaches_every_member_and_survives_a_restart() {
     all[1] = restarted;
     talk(&mut all, 10);
     for member in &all {
-        assert!(
-            matches!(&member.commands[..], [one] if one.context == "request 7" && one.data == "x")
-        );
+        assert_matches!(&member.commands[..], [one] if one.context == "request 7" && one.data == "x");
     }
 }
 
@@ -122,7 +121,7 @@ fn a_joiner_gets_the_users_snapshot_and_until_then_the_log_says_what_to_call() {
     two[0].makes_snapshots = true;
     talk(&mut two, 20);
     assert_eq!(two[1].received.as_deref(), Some(&b"1 commands"[..]));
-    assert!(matches!(&two[1].commands[..], [one] if one.data == "after"));
+    assert_matches!(&two[1].commands[..], [one] if one.data == "after");
 }
 
 #[test]

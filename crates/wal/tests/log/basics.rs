@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use assert_matches::assert_matches;
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Batch, Entry, EntryRef, Error, HardState, SnapshotMark, Wal};
 
@@ -26,10 +27,10 @@ fn what_was_appended_is_read_back_now_and_after_reopening() {
         assert_eq!(log.snapshot(), Some(SnapshotMark::new(2, 1, "conf")));
         assert_eq!(log.metadata(), "me");
         assert_eq!((log.term(0).expect("base"), log.term(5).expect("last")), (0, 1));
-        assert!(matches!(log.term(6), Err(Error::OutOfRange { index: 6, first: 1, last: 5 })));
-        assert!(matches!(log.entry(6), Err(Error::OutOfRange { .. })));
-        assert!(matches!(log.entries(0..2, 9), Err(Error::OutOfRange { index: 0, .. })));
-        assert!(matches!(log.entries(5..7, 9), Err(Error::OutOfRange { index: 7, .. })));
+        assert_matches!(log.term(6), Err(Error::OutOfRange { index: 6, first: 1, last: 5 }));
+        assert_matches!(log.entry(6), Err(Error::OutOfRange { .. }));
+        assert_matches!(log.entries(0..2, 9), Err(Error::OutOfRange { index: 0, .. }));
+        assert_matches!(log.entries(5..7, 9), Err(Error::OutOfRange { index: 7, .. }));
         assert_eq!(log.entries(2..6, 0).expect("reads").len(), 1);
     };
     check(&log);
@@ -74,7 +75,7 @@ fn visit_shows_the_entries_in_order_until_it_breaks() {
     assert_eq!(seen, small_entries(3..=590, 1));
     let never_called = |_: EntryRef<'_>| -> ControlFlow<()> { panic!("nothing to show") };
     assert_eq!(log.visit(7..7, never_called).expect("nothing"), ControlFlow::Continue(()));
-    assert!(matches!(log.visit(600..602, never_called), Err(Error::OutOfRange { index: 602, .. })));
+    assert_matches!(log.visit(600..602, never_called), Err(Error::OutOfRange { index: 602, .. }));
 }
 
 #[test]
@@ -117,7 +118,7 @@ fn a_conflicting_suffix_of_several_segments_is_replaced() {
             sized_entries(1..=13, 1, TENTH_OF_SEGMENT)
         );
         assert_eq!(log.entries(14..16, u64::MAX).expect("new"), small_entries(14..=15, 2));
-        assert!(matches!(log.entry(16), Err(Error::OutOfRange { .. })));
+        assert_matches!(log.entry(16), Err(Error::OutOfRange { .. }));
     };
 
     check(&log);
@@ -143,7 +144,7 @@ fn a_conflicting_suffix_of_several_segments_is_replaced() {
         let log = options(&disk).verify(verify).open(DIR).expect("opens");
         assert_eq!((log.first_index(), log.last_index()), (101, 115));
         assert_eq!(all_entries(&log), sized_entries(101..=115, 3, TENTH_OF_SEGMENT));
-        assert!(matches!(log.entry(13), Err(Error::OutOfRange { .. })));
+        assert_matches!(log.entry(13), Err(Error::OutOfRange { .. }));
         assert_eq!(log.term(100).expect("the snapshot's"), 3);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use assert_matches::assert_matches;
 use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Error, SnapshotMark, Wal, snapshot};
 
@@ -104,7 +105,9 @@ fn snapshots_are_saved_again_after_a_lack_of_descriptors() {
     let save = |index| store.create(index, 1)?.commit();
     save(1).and_then(|_| save(2)).expect("saves");
     disk.fail_from(Op::SyncDir, 1, Fault::Descriptors);
-    assert!(save(2).is_err() && save(3).is_err() && store.purge(2).is_err());
+    assert_matches!(save(2), Err(_));
+    assert_matches!(save(3), Err(_));
+    assert_matches!(store.purge(2), Err(_));
     disk.heal();
     save(4).expect("O50");
     assert_eq!(Vec::from_iter(open().list().iter().map(|id| id.index)), [4, 2]);

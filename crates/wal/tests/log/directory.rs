@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{env, fs, process, thread};
 
+use assert_matches::assert_matches;
 use oarlock_wal::snapshot::SnapshotStore;
 use oarlock_wal::{Batch, Error, Maintainer, Options, SnapshotMark, Wal};
 
@@ -174,7 +175,7 @@ fn dropping_the_last_handle_frees_the_log_at_once() {
         let _maintainer = Maintainer::spawn(&log).expect("a thread");
         drop(log.clone());
         append(&log, &Batch::of(&small_entries(1..=2, 1)));
-        assert!(matches!(Options::new().open(&dir), Err(Error::Locked { .. })));
+        assert_matches!(Options::new().open(&dir), Err(Error::Locked { .. }));
         drop(log);
         let log = Options::new().open(&dir).expect("W7");
         assert_eq!((log.last_index(), &log.recovery().temporaries[..]), (2, &[][..]));

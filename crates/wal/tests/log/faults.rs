@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use assert_matches::assert_matches;
 use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Error, HardState, NoRoom, SnapshotMark, Vfs, Wal};
 
@@ -21,25 +22,22 @@ fn a_failed_sync_is_never_retried() {
     let early = log.append(&Batch::default()).expect("nothing to write");
     let ticket = log.append(&Batch::of(&small_entries(3..=4, 1))).expect("appends");
     disk.fail_nth(Op::Sync, 1, Fault::Io);
-    assert!(matches!(log.wait(ticket), Err(Error::Io { op: "sync", .. })));
+    assert_matches!(log.wait(ticket), Err(Error::Io { op: "sync", .. }));
     let syncs = disk.count(Op::Sync);
-    assert!(matches!(log.wait(ticket), Err(Error::Poisoned { .. })));
+    assert_matches!(log.wait(ticket), Err(Error::Poisoned { .. }));
     let Err(Error::Poisoned { cause }) = log.sync() else { panic!("it took another sync") };
     assert_eq!(
         cause.to_string(),
         format!("cannot sync {}", segment(1).display()),
         "why, and where"
     );
-    assert!(matches!(
-        log.append(&Batch::of(&small_entries(5..=5, 1))),
-        Err(Error::Poisoned { .. })
-    ));
-    assert!(matches!(log.release(1), Err(Error::Poisoned { .. })));
-    assert!(matches!(log.prepare(), Err(Error::Poisoned { .. })));
-    assert!(matches!(log.idle(), Err(Error::Poisoned { .. })));
+    assert_matches!(log.append(&Batch::of(&small_entries(5..=5, 1))), Err(Error::Poisoned { .. }));
+    assert_matches!(log.release(1), Err(Error::Poisoned { .. }));
+    assert_matches!(log.prepare(), Err(Error::Poisoned { .. }));
+    assert_matches!(log.idle(), Err(Error::Poisoned { .. }));
     log.wait(early).expect("was durable before");
     assert_eq!(all_entries(&log).len(), 4, "reads go on");
-    assert!(matches!(log.close(), Err(Error::Poisoned { .. })));
+    assert_matches!(log.close(), Err(Error::Poisoned { .. }));
     assert_eq!(disk.count(Op::Sync), syncs, "nobody tried again");
 
     // The page cache still shows bytes that never reached the disk. Recovery writes again what it accepts (O20).
@@ -58,10 +56,10 @@ fn a_failed_or_short_write_poisons() {
         disk.fail_nth(Op::Write, 1, fault);
         let error = log.append(&Batch::of(&small_entries(3..=3, 1))).expect_err("fails");
         assert!(matches!(error, Error::Io { op: "write to", .. }), "{error}");
-        assert!(matches!(
+        assert_matches!(
             log.append(&Batch::of(&small_entries(3..=3, 1))),
             Err(Error::Poisoned { .. })
-        ));
+        );
         assert_eq!(log.last_index(), 2, "not readable either");
         drop(log);
         assert_eq!(reopen(&disk.kill()).expect("opens").last_index(), 2);
@@ -73,13 +71,13 @@ fn a_full_disk_refuses_the_roll_and_the_log_goes_on_when_there_is_space_again() 
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     disk.set_capacity(Some(SEGMENT_LEN + 32)); // the first segment and the lock file
-    assert!(matches!(log.prepare(), Err(Error::NoSpace { .. })));
+    assert_matches!(log.prepare(), Err(Error::NoSpace { .. }));
     append(&log, &Batch::of(&sized_entries(1..=18, 1, 1000)));
     let left = log.space_left();
     assert!(left < 3000, "{left} left");
     for _ in 0..3 {
         let refused = log.append(&Batch::of(&sized_entries(19..=21, 1, 1000)));
-        assert!(matches!(refused, Err(Error::NoSpace { .. })));
+        assert_matches!(refused, Err(Error::NoSpace { .. }));
     }
     append(&log, &Batch::of(&small_entries(19..=19, 1))); // an entry that fits is still accepted
     assert_eq!(log.last_index(), 19);
@@ -184,11 +182,8 @@ fn a_failed_sync_of_the_directory_poisons() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
     disk.fail_nth(Op::SyncDir, 1, Fault::Io);
-    assert!(matches!(log.prepare(), Err(Error::Io { .. })));
-    assert!(matches!(
-        log.append(&Batch::of(&small_entries(1..=1, 1))),
-        Err(Error::Poisoned { .. })
-    ));
+    assert_matches!(log.prepare(), Err(Error::Io { .. }));
+    assert_matches!(log.append(&Batch::of(&small_entries(1..=1, 1))), Err(Error::Poisoned { .. }));
 
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
@@ -196,8 +191,8 @@ fn a_failed_sync_of_the_directory_poisons() {
     append(&log, &Batch::of(&sized_entries(19..=30, 1, 1000)));
     append(&log, &Batch::compact(SnapshotMark::new(20, 1, "")));
     disk.fail_nth(Op::SyncDir, 1, Fault::Io);
-    assert!(matches!(log.release(21), Err(Error::Io { .. })));
-    assert!(matches!(log.release(21), Err(Error::Poisoned { .. })));
+    assert_matches!(log.release(21), Err(Error::Io { .. }));
+    assert_matches!(log.release(21), Err(Error::Poisoned { .. }));
 }
 
 #[test]

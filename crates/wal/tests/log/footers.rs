@@ -1,6 +1,7 @@
 //! Footers: with them, segments need not be read when the log opens, and their entries take no heap. A footer that
 //! contradicts the frames is not believed.
 
+use assert_matches::assert_matches;
 use oarlock_wal::testing::{Event, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Entry, Error, SegmentId, SnapshotMark, Wal};
 
@@ -48,7 +49,7 @@ fn opening_skips_the_frames_of_a_segment_with_a_footer() {
     let (disk, model) = sample();
     assert_eq!(model.difference(&reopen(&disk).expect("opens")), None);
     disk.tamper(segment(1), |bytes| bytes[13_000] ^= 1); // in entry 1
-    assert!(matches!(verified(&disk), Err(Error::Corrupt { segment: SegmentId(1), .. })));
+    assert_matches!(verified(&disk), Err(Error::Corrupt { segment: SegmentId(1), .. }));
     let log = reopen(&disk).expect("the footers are good");
     assert!(matches!(log.entry(1), Err(Error::Corrupt { segment: SegmentId(1), .. })), "W3");
     assert_eq!(log.entries(2..31, u64::MAX).expect("the others are good").len(), 29);

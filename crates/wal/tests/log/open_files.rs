@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use assert_matches::assert_matches;
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Batch, Entry, Error, Options, SnapshotMark, Wal};
 
@@ -15,6 +16,16 @@ fn fill(log: &Wal, segments: u64) -> Vec<Entry> {
         entries
     };
     (0..segments).flat_map(batch).collect()
+}
+
+/// Compares one entry at a time, so that a failure prints one and not megabytes.
+#[track_caller]
+fn assert_same_entries<'a>(read: impl IntoIterator<Item = &'a Entry>, written: &[Entry]) {
+    let mut read = read.into_iter();
+    for entry in written {
+        assert_eq!(read.next(), Some(entry));
+    }
+    assert_eq!(read.next(), None);
 }
 
 #[test]
@@ -44,7 +55,8 @@ fn many_segments_need_few_descriptors_and_maps() {
             Vec::from_iter((1..=1500).rev().flat_map(|index| log.entry(index))),
         );
         check("read, and all entries held");
-        assert!(held.0 == written && held.1.iter().rev().eq(&written));
+        assert_same_entries(&held.0, &written);
+        assert_same_entries(held.1.iter().rev(), &written);
     }
 
     let log = options.open_read_only(&dir).expect("opens");
@@ -72,7 +84,8 @@ fn old_segments_get_their_footers_and_are_read_released_and_recovered() {
     assert_eq!(log.release(21).expect("releases").segments, 2);
     written.extend(fill(&log, 3));
     log.sync().expect("syncs");
-    assert!(log.stats().recycled > 0 && all_entries(&log) == written[20..]);
+    assert_ne!(log.stats().recycled, 0);
+    assert_same_entries(&all_entries(&log), &written[20..]);
     for verify in [false, true] {
         let log = options(&disk.after(Unsynced::Lost)).verify(verify).open(DIR).expect("opens");
         assert!(all_entries(&log) == written[20..]);
@@ -110,6 +123,6 @@ fn without_maps_a_missing_block_is_an_error() {
     log.entry(9).expect("reads");
     let file = fs::File::options().write(true).open(dir.path().join("00000001.wal"));
     file.and_then(|file| file.set_len(16 << 10)).expect("shortens");
-    assert!(matches!(log.entry(9), Err(Error::Io { .. })));
+    assert_matches!(log.entry(9), Err(Error::Io { .. }));
     log.entry(1).and(log.entry(11)).expect("other entries are not affected");
 }

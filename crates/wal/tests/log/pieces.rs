@@ -43,9 +43,8 @@ fn a_mark_behind_damage_is_found_wherever_a_piece_ends() {
         let end = end_of(&log).offset() as usize;
         append(&log, &Batch::of(&sized_entries([2], 1, 8)));
         let killed = disk.kill();
-        assert!(
-            start > FRAMES_START && killed.tamper(segment(1), |bytes| bytes[start..end].fill(0))
-        );
+        assert!(start > FRAMES_START, "{start}");
+        assert!(killed.tamper(segment(1), |bytes| bytes[start..end].fill(0)));
         let error = options(&killed).open(DIR).map(drop).expect_err("W3");
         assert!(
             matches!(error, Error::Corrupt { first_after: Some(id), .. } if id.index == 2),

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use assert_matches::assert_matches;
 use fastrand::Rng;
 use oarlock_wal::repair::{ApplyOptions, Doubt, Plan, Remedy, RepairError, Weight};
 use oarlock_wal::testing::{SimDisk, Unsynced};
@@ -45,7 +46,7 @@ fn repaired(disk: &SimDisk, intact: &[SnapshotMark]) -> (Plan, Wal) {
     let plan = options(disk).plan_repair_with(DIR, intact).expect("a plan");
     let is_lossy = plan.weight() > Weight::Nothing;
     if is_lossy {
-        assert!(matches!(plan.apply(&ApplyOptions::new()), Err(RepairError::Loss { .. })));
+        assert_matches!(plan.apply(&ApplyOptions::new()), Err(RepairError::Loss { .. }));
     }
     let done = plan.apply(&ApplyOptions::new().accept_loss(is_lossy));
     done.unwrap_or_else(|error| panic!("W14: {error:?}: {plan}"));

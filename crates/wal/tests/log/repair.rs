@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use assert_matches::assert_matches;
 use oarlock_wal::repair::{ApplyOptions, Cut, Finding, Plan, Remedy, RepairError, Weight};
 use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Damage, Entry, Error, HardState, SnapshotMark, Vfs, Wal};
@@ -176,7 +177,7 @@ fn damage_before_the_snapshot_costs_nothing() {
     assert!(disk.contents(Path::new(COPY).join("00000002.wal")).is_some());
     let log = reopen(&disk).expect("opens");
     let first = log.first_index();
-    assert!(first > 1 && first <= 46);
+    assert!(first > 1 && first <= 46, "{first}");
     assert_eq!(
         (log.hard_state(), all_entries(&log)),
         (state, after[first as usize - 1..].to_vec())
@@ -241,7 +242,7 @@ fn a_log_without_a_beginning_cannot_be_kept() {
     disk.tamper(segment(1), |bytes| bytes[FRAMES_START + FRAME_KIND_OFFSET] ^= 1);
     let plan = plan(&disk);
     assert_eq!(plan.remedy, Remedy::None);
-    assert!(matches!(plan.apply(&lossy()), Err(RepairError::NoRemedy)));
+    assert_matches!(plan.apply(&lossy()), Err(RepairError::NoRemedy));
 }
 
 /// Any sector may be lost: if the log is refused, the repaired one opens, and holds a prefix of what was there.
@@ -335,7 +336,7 @@ fn a_plan_is_not_carried_out_on_another_log_than_it_was_made_for() {
     disk.tamper(segment(2), |bytes| bytes[MID_SEGMENT] ^= 1);
     let old = plan(&disk);
     disk.tamper(segment(1), |bytes| bytes[MID_SEGMENT] ^= 1);
-    assert!(matches!(old.apply(&lossy()), Err(RepairError::Changed)));
+    assert_matches!(old.apply(&lossy()), Err(RepairError::Changed));
     let lock = disk.lock(&Path::new(DIR).join("LOCK")).expect("free");
     let refused = plan(&disk).apply(&lossy());
     assert!(matches!(refused, Err(RepairError::Log(Error::Locked { .. }))), "{refused:?}");

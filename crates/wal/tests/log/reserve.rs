@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::MetadataExt;
 
+use assert_matches::assert_matches;
 use oarlock_wal::testing::{Fault, Op, SimDisk};
 use oarlock_wal::{Batch, Error, Options, RealVfs, SnapshotMark, Vfs, Wal};
 
@@ -90,7 +91,7 @@ fn a_full_disk_refuses_an_awaited_segment_before_the_batch_is_written() {
     for (disk, log) in both_ways() {
         let before = disk.digest(|_| true);
         disk.set_capacity(Some(disk.used() + SEGMENT - 1));
-        assert!(matches!(push(&log), Err(Error::NoSpace { .. })));
+        assert_matches!(push(&log), Err(Error::NoSpace { .. }));
         assert_eq!(disk.digest(|_| true), before);
         disk.set_capacity(Some(disk.used() + SEGMENT));
         push(&log).expect("there is room again");

@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{self, BufRead, IoSlice, IoSliceMut, Read, Write};
 use std::path::{Path, PathBuf};
 
+use assert_matches::assert_matches;
 use oarlock_wal::RealVfs;
 use oarlock_wal::snapshot::{
     Damage, Error, Options, SnapshotFile, SnapshotId, SnapshotReader, SnapshotStore,
@@ -203,7 +204,7 @@ fn chunks_that_changed_places_or_files_are_refused() {
     foreign[..HEADER].copy_from_slice(&whole[..HEADER]);
     for (bytes, expected) in [(swapped, Damage::Chunk), (foreign, Damage::Footer)] {
         fs::write(&path, bytes).expect("writes");
-        assert!(matches!(verify(&path), Err(Error::Corrupt { damage, .. }) if damage == expected));
+        assert_matches!(verify(&path), Err(Error::Corrupt { damage, .. }) if damage == expected);
     }
 }
 
@@ -219,7 +220,7 @@ fn a_chunk_of_an_earlier_file_of_the_same_name_is_refused() {
     let first_chunk = HEADER..HEADER + CHUNK_WITH_HEAD;
     bytes[first_chunk.clone()].copy_from_slice(&old[first_chunk]);
     fs::write(&path, bytes).expect("writes");
-    assert!(matches!(verify(&path), Err(Error::Corrupt { damage: Damage::Content, .. })));
+    assert_matches!(verify(&path), Err(Error::Corrupt { damage: Damage::Content, .. }));
 }
 
 #[test]
@@ -245,10 +246,7 @@ fn a_newer_version_is_refused_by_name_and_stays() {
     let crc = crc32fast::hash(&bytes[..HEADER_CRC_OFFSET]);
     bytes[HEADER_CRC_OFFSET..HEADER].copy_from_slice(&crc.to_le_bytes());
     fs::write(&path, bytes).expect("writes");
-    assert!(matches!(
-        local.store.newest(|_, _| true),
-        Err(Error::UnknownVersion { version: 2, .. })
-    ));
+    assert_matches!(local.store.newest(|_, _| true), Err(Error::UnknownVersion { version: 2, .. }));
     assert!(path.exists());
 }
 
@@ -272,7 +270,7 @@ fn the_newest_marked_and_intact_snapshot_is_used_and_damaged_ones_are_set_aside(
     for store in [&local.store, &SnapshotStore::open(&local.dir).expect("opens")] {
         assert_eq!(store.list().iter().map(|id| id.index).collect::<Vec<_>>(), [40, 20, 10]);
         assert!(store.unknown().is_empty(), "a broken file is known");
-        assert!(matches!(store.open_file(30, 1), Err(Error::NotFound { .. })));
+        assert_matches!(store.open_file(30, 1), Err(Error::NotFound { .. }));
     }
     assert_eq!(local.store.newest(|_, _| false).expect("reads"), None);
 }
@@ -291,11 +289,14 @@ fn a_read_only_store_changes_nothing() {
     fs::write(&unfinished, "").expect("writes");
     let store = Options::new().read_only(true).open(&local.dir).expect("opens");
     assert_eq!(store.newest(|_, _| true).expect("reads"), Some(SnapshotId { index: 10, term: 1 }));
-    assert!(store.create(30, 1).is_err() && store.purge(u64::MAX).is_err());
-    assert!(damaged.exists() && unfinished.exists());
+    assert_matches!(store.create(30, 1), Err(_));
+    assert_matches!(store.purge(u64::MAX), Err(_));
+    assert!(damaged.exists());
+    assert!(unfinished.exists());
     let nowhere = local.dir.join("nowhere");
     let store = Options::new().read_only(true).open(&nowhere).expect("opens");
-    assert!(store.list().is_empty() && !nowhere.exists());
+    assert_eq!(store.list(), []);
+    assert!(!nowhere.exists());
 }
 
 #[test]
@@ -308,7 +309,7 @@ fn purge_removes_what_is_old_but_not_what_is_read_nor_the_newest() {
     let second = local.store.open_file(10, 1).expect("is there");
     assert_eq!(local.store.purge(10).expect("purges"), 0);
     assert_eq!(local.store.purge(30).expect("purges"), 1, "20 alone: 10 is being read, 30 is kept");
-    assert!(matches!(local.store.open_file(20, 1), Err(Error::NotFound { .. })));
+    assert_matches!(local.store.open_file(20, 1), Err(Error::NotFound { .. }));
     drop(second);
     assert_eq!(local.store.purge(30).expect("purges"), 0, "still being read");
     let mut bytes = Vec::new();
@@ -348,7 +349,7 @@ fn an_uncommitted_snapshot_leaves_nothing_behind() {
     let local = fixture();
     let mut writer = local.store.create(INDEX, TERM).expect("free");
     writer.write_all(&content(100_000)).expect("writes");
-    assert!(matches!(local.store.create(INDEX, TERM), Err(Error::Busy { id: ID })));
+    assert_matches!(local.store.create(INDEX, TERM), Err(Error::Busy { id: ID }));
     assert!(local.store.list().is_empty());
     drop(writer);
     assert_eq!(fs::read_dir(&local.dir).expect("lists").count(), 0);
@@ -400,7 +401,8 @@ fn a_view_has_only_verified_bytes_of_one_chunk_and_outlives_the_file() {
     };
     assert!(view(&reader, 0, 1).is_none(), "unverified bytes are given out");
     reader.read_exact(&mut [0]).expect("whole");
-    assert!(view(&reader, 0, CHUNK).is_some() && view(&reader, CHUNK, 1).is_none());
+    assert_matches!(view(&reader, 0, CHUNK), Some(_));
+    assert_matches!(view(&reader, CHUNK, 1), None);
 
     io::copy(&mut reader, &mut io::sink()).expect("whole");
     for (offset, len) in [(CHUNK - 1, 1), (CHUNK, CHUNK), (2 * CHUNK, 100), (bytes.len(), 0)] {

@@ -4,6 +4,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use assert_matches::assert_matches;
 use oarlock_wal::Vfs;
 use oarlock_wal::snapshot::{Error, Options, SnapshotStore};
 use oarlock_wal::testing::{Event, Fault, Op, SimDisk};
@@ -168,8 +169,8 @@ fn a_failed_sync_of_the_directory_poisons_the_store() {
     disk.fail_nth(Op::SyncDir, 1, Fault::Io);
     put(&store, INDEX, &content(1)).expect_err("planned");
     assert_eq!(store.list().len(), 1, "the new one is not known to be durable");
-    assert!(matches!(put(&store, INDEX + 1, &content(1)), Err(Error::Poisoned)));
-    assert!(matches!(waiting.commit(), Err(Error::Poisoned)));
+    assert_matches!(put(&store, INDEX + 1, &content(1)), Err(Error::Poisoned));
+    assert_matches!(waiting.commit(), Err(Error::Poisoned));
     assert_eq!(get(&store, INDEX - 1).expect("reading goes on"), Some(content(0)));
     let next = open(&disk.kill()).expect("opens");
     assert_eq!(get(&next, INDEX).expect("whole, if it is there"), Some(content(1)));
@@ -184,8 +185,8 @@ fn a_writer_is_poisoned_by_its_first_failure() {
     let error = writer.write_all(&[0; 200_000]).expect_err("planned");
     assert_ne!(error.kind(), io::ErrorKind::WriteZero);
     let error = writer.write(b"more").expect_err("poisoned");
-    assert!(matches!(error.downcast(), Ok(Error::Poisoned)));
-    assert!(matches!(writer.commit(), Err(Error::Poisoned)));
+    assert_matches!(error.downcast(), Ok(Error::Poisoned));
+    assert_matches!(writer.commit(), Err(Error::Poisoned));
 }
 
 #[test]
@@ -201,7 +202,7 @@ fn a_reader_repeats_its_first_failure() {
     disk.heal();
     let second = reader.read(&mut buffer).expect_err("W17: the reader goes on after a gap");
     assert_eq!((second.kind(), second.to_string()), (first.kind(), first.to_string()));
-    assert!(matches!(reader.verify(), Err(Error::Io { .. })));
+    assert_matches!(reader.verify(), Err(Error::Io { .. }));
 }
 
 #[test]

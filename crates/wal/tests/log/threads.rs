@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use assert_matches::assert_matches;
 use oarlock_wal::testing::{Event, Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::vfs::{Access, File, Lock};
 use oarlock_wal::{Batch, Error, Maintainer, Observer, SnapshotMark, Vfs, Wal};
@@ -223,8 +224,8 @@ fn a_closed_log_refuses_its_other_handles() {
     let other = log.clone();
     let ticket = log.append(&Batch::of(&small_entries(1..=1, 1))).expect("appends");
     log.close().expect("closes");
-    assert!(matches!(other.append(&Batch::of(&small_entries(2..=2, 1))), Err(Error::Closed)));
-    assert!(matches!(other.prepare(), Err(Error::Closed)));
+    assert_matches!(other.append(&Batch::of(&small_entries(2..=2, 1))), Err(Error::Closed));
+    assert_matches!(other.prepare(), Err(Error::Closed));
     other.wait(ticket).expect("closing made it durable");
     let again = reopen(&disk).expect("the lock is free");
     assert_eq!((again.last_index(), other.last_index()), (1, 1));
@@ -246,7 +247,7 @@ fn closing_waits_for_a_preparation() {
             assert!(!closing.is_finished(), "closed during a preparation");
             thread::yield_now();
         }
-        assert!(matches!(reopen(&disk), Err(Error::Locked { .. })));
+        assert_matches!(reopen(&disk), Err(Error::Locked { .. }));
         drop(held);
         preparing.join().expect("no panic").expect("prepares");
         closing.join().expect("no panic").expect("closes");

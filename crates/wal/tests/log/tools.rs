@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use assert_matches::assert_matches;
 use oarlock_wal::examine::{End, Progress, SnapshotState};
 use oarlock_wal::testing::{Event, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Content, Error, Follow, News, Options, SnapshotMark, Vfs, snapshot};
@@ -36,14 +37,14 @@ fn a_second_writer_is_refused_and_told_who_holds_the_log() {
 fn open_needs_a_log_and_create_refuses_one() {
     let disk = SimDisk::new();
     assert!(!options(&disk).exists(DIR).expect("lists"));
-    assert!(matches!(reopen(&disk), Err(Error::NotFound { .. })));
-    assert!(matches!(options(&disk).open_read_only(DIR), Err(Error::NotFound { .. })));
+    assert_matches!(reopen(&disk), Err(Error::NotFound { .. }));
+    assert_matches!(options(&disk).open_read_only(DIR), Err(Error::NotFound { .. }));
     assert!(disk.list("/data".as_ref()).is_err(), "looking made nothing");
     drop(options(&disk).create(DIR, b"").expect("creates"));
     assert!(options(&disk).exists(DIR).expect("lists"));
-    assert!(matches!(options(&disk).create(DIR, b""), Err(Error::AlreadyExists { .. })));
+    assert_matches!(options(&disk).create(DIR, b""), Err(Error::AlreadyExists { .. }));
     let limit = options(&SimDisk::new()).create(DIR, &vec![0; 8193]);
-    assert!(matches!(limit, Err(Error::TooLarge { bytes: 8193, limit: 8192 })));
+    assert_matches!(limit, Err(Error::TooLarge { bytes: 8193, limit: 8192 }));
 }
 
 #[test]
@@ -93,7 +94,8 @@ fn read_only_changes_nothing() {
     assert_eq!((tool.metadata(), tool.snapshot()), (log.metadata(), log.snapshot()));
     assert_eq!((tool.hard_state(), tool.term(22).expect("term")), (log.hard_state(), 1));
     assert_eq!(tool.end().offset() as usize, used);
-    assert!(tool.proven() < tool.end() && tool.segments().len() == 2);
+    assert!(tool.proven() < tool.end(), "{} and {}", tool.proven(), tool.end());
+    assert_eq!(tool.segments().len(), 2);
     let torn = tool.recovery().torn.clone().expect("a torn tail");
     assert_eq!((torn.segment.0, torn.offset as usize, torn.set_aside.len()), (2, used, 0));
     let records = options(&disk).dump(DIR).expect("opens").filter(Result::is_ok).count();
@@ -148,7 +150,7 @@ fn a_reader_keeps_what_it_reads() {
     assert!(released.segments >= 2 && log.first_index() > 30, "{released:?}");
     assert_eq!(log.size(), size - released.bytes);
     assert_eq!(log.stats().segments, segments - released.segments);
-    assert!(matches!(log.entry(10), Err(Error::OutOfRange { .. })));
+    assert_matches!(log.entry(10), Err(Error::OutOfRange { .. }));
     let base = log.first_index() - 1;
     assert_eq!(log.term(base).expect("the one before the first"), 1);
     log.close().expect("closes");
@@ -311,7 +313,10 @@ fn an_examination_tells_a_batch_being_written_from_a_torn_one() {
         let reported = seen.clone();
         let progress = move |progress: Progress| {
             let mut seen = reported.lock();
-            assert!(progress.done >= seen.0 && progress.done <= progress.total);
+            assert!(
+                progress.done >= seen.0 && progress.done <= progress.total,
+                "{progress:?} after {seen:?}"
+            );
             *seen = (progress.done, progress.total);
         };
         let found = options(disk).examine(DIR, Some("/data/snap".as_ref()), progress);
@@ -336,7 +341,7 @@ fn an_examination_tells_a_batch_being_written_from_a_torn_one() {
     append(&log, &Batch::compact(SnapshotMark::new(50, 1, "conf")));
     assert!(log.release(50).expect("releases").segments > 0);
     let found = examine(&disk);
-    assert!(found.snapshot_missing && !found.is_whole());
+    assert!(found.snapshot_missing && !found.is_whole(), "{found:?}");
     let snapshots = snapshot::Options::new().vfs(Arc::new(disk.clone())).open("/data/snap");
     let mut writer = snapshots.expect("opens").create(50, 1).expect("creates");
     std::io::Write::write_all(&mut writer, &[7; 100_000]).expect("writes");
@@ -350,11 +355,11 @@ fn an_examination_tells_a_batch_being_written_from_a_torn_one() {
     disk.tamper(&report.path, |bytes| bytes[in_second_chunk] ^= 1);
     let found = examine(&disk);
     assert!(!found.is_whole() && found.log.is_ok(), "{found:?}");
-    assert!(matches!(found.snapshots[0].state, SnapshotState::Damaged { .. }));
+    assert_matches!(found.snapshots[0].state, SnapshotState::Damaged { .. });
     disk.tamper(segment(end_of(&log).segment().0), |bytes| {
         bytes[FRAMES_START + FRAME_KIND_OFFSET] ^= 1;
     });
-    assert!(matches!(examine(&disk).log, Err(Error::Corrupt { .. })));
+    assert_matches!(examine(&disk).log, Err(Error::Corrupt { .. }));
 }
 
 /// W7, on real files: a reader beside a writer that rolls, releases and recycles segments reports no damage.

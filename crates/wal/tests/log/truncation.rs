@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use assert_matches::assert_matches;
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Batch, Content, EntryId, Error, SnapshotMark, Wal};
 
@@ -20,7 +21,7 @@ fn a_truncation_is_durable_with_its_ticket_and_leaves_held_entries_alone() {
     let (disk, log) = log_of(5);
     let held = log.entry(5).expect("there");
     let ticket = log.truncate(3).expect("truncates");
-    assert!(matches!(log.entry(3), Err(Error::OutOfRange { .. })));
+    assert_matches!(log.entry(3), Err(Error::OutOfRange { .. }));
     assert_eq!(reopen(&disk.after(Unsynced::Lost)).expect("opens").last_index(), 5);
     log.wait(ticket).expect("syncs");
     let after = reopen(&disk.after(Unsynced::Lost)).expect("opens");
@@ -33,10 +34,10 @@ fn a_truncation_is_durable_with_its_ticket_and_leaves_held_entries_alone() {
 #[test]
 fn a_truncation_beyond_the_end_writes_nothing_and_one_into_the_snapshot_is_refused() {
     let (_disk, log) = log_of(5);
-    assert!(matches!(log.truncate(0), Err(Error::Covered { lowest: 1, .. })));
+    assert_matches!(log.truncate(0), Err(Error::Covered { lowest: 1, .. }));
     append(&log, &Batch::compact(SnapshotMark::new(3, 1, "")));
     let end = end_of(&log);
-    assert!(matches!(log.truncate(3), Err(Error::Covered { index: 3, lowest: 4 })));
+    assert_matches!(log.truncate(3), Err(Error::Covered { index: 3, lowest: 4 }));
     for index in [6, u64::MAX] {
         assert_eq!(log.truncate(index).expect("nothing to remove").lsn(), end);
     }

@@ -203,7 +203,8 @@ fn a_purge_does_not_take_a_skipped_snapshot_for_the_good_one() {
             Vec::from_iter(store.list().iter().map(|id| id.index))
         };
         let [_, _, third, fourth] = [1, 2, 3, 4].map(|index| save(&store, index, 20_000));
-        assert!(disk.make_unreadable(third, 0) && disk.make_unreadable(&fourth, 10_000));
+        assert!(disk.make_unreadable(third, 0));
+        assert!(disk.make_unreadable(&fourth, 10_000));
         assert_eq!(newest(&store), Some(2));
         assert_eq!(purge(), [4, 3, 2], "W16: a snapshot that may be needed is purged");
         if let Some(index) = written {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use assert_matches::assert_matches;
 use oarlock_openraft::Error;
 use oarlock_openraft::v0_9::DiskSnapshots;
 use oarlock_wal::snapshot;
@@ -36,7 +37,7 @@ async fn imported_built_and_installed_snapshots_are_loaded_at_a_start() -> TestR
     let mut machine = DiskSnapshots::open(&options, "/snap", own.clone()).await?;
     LogStore::import(&options, DIR, &mut old, &mut machine).await?;
     let refused = LogStore::<Types>::open_existing(&options, DIR, empty()?).await;
-    assert!(matches!(refused, Err(Error::Compacted { first: 4 })));
+    assert_matches!(refused, Err(Error::Compacted { first: 4 }));
     let (mut log, mut restored) =
         LogStore::open_existing(&options, DIR, restore(&disk).await?).await?;
     assert_eq!(restored.applied_state().await?.0, Some(log_id(1, 4)));
