@@ -52,12 +52,9 @@ async fn imported_built_and_installed_snapshots_are_loaded_at_a_start() -> TestR
     machine.install_snapshot(&newer.meta, newer.snapshot).await?;
     assert_eq!(restore(&disk).await?.applied_state().await?.0, Some(log_id(1, 19)), "R9");
 
+    let newest_file = "/snap/0000000000000014-0000000000000000.snap";
     let behind_header = 99;
-    assert!(
-        disk.tamper("/snap/0000000000000014-0000000000000000.snap", |bytes| bytes
-            [behind_header] ^=
-            1)
-    );
+    assert!(disk.tamper(newest_file, |bytes| bytes[behind_header] ^= 1));
     assert_eq!(machine.get_current_snapshot().await?.ok_or("R9")?.meta, newer.meta);
     let other = options.log(crate::options(&disk).log_id(2));
     LogStore::<Types>::create(&other, "/other", empty()?).await?;
