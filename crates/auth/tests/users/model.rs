@@ -87,6 +87,7 @@ impl Model {
             return require(self.is_enabled, NotEnabled);
         }
         require(is_root, PermissionDenied)?;
+
         let Self { is_enabled, users, roles, .. } = self;
         let mut counts = true;
         match change {
@@ -141,6 +142,7 @@ impl Model {
             }
             other => panic!("{other:?}"),
         }
+
         self.changes += u64::from(counts);
         Ok(())
     }

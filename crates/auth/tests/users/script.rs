@@ -17,6 +17,7 @@ pub(crate) fn change(line: &str) -> Change {
     let words: Vec<&str> = line.split_whitespace().map(word).collect();
     let name = |at: usize| words[at].to_owned();
     let hash = |word: &&str| PasswordHash::new(word.as_bytes());
+
     match words[0] {
         "enable" => Change::Enable,
         "disable" => Change::Disable,

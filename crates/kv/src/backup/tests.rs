@@ -179,13 +179,14 @@ fn users_of(bytes: &[u8]) -> Vec<Entries> {
 fn users_are_written_with_the_entries_that_they_were_read_from() {
     let entry = |key: &str, value: &[u8]| (key.as_bytes().to_vec(), value.to_vec());
     // As etcd 3.5.30 wrote them, but for the short hash.
+    let role_with_two_permissions =
+        b"\n\x04shop\x12\x06\x12\x04menu\x12\x08\x08\x01\x12\x01z\x1a\x01\0";
+    let user_without_password = b"\n\x04cert\x22\x02\x08\x01";
+    let user_with_hash_and_role = b"\n\x04root\x12\x03$2a\x1a\x04root\x22\0";
     let expected = [
         vec![entry("authEnabled", &[1]), entry("authRevision", &14_u64.to_be_bytes())],
-        vec![entry("shop", b"\n\x04shop\x12\x06\x12\x04menu\x12\x08\x08\x01\x12\x01z\x1a\x01\0")],
-        vec![
-            entry("cert", b"\n\x04cert\x22\x02\x08\x01"),
-            entry("root", b"\n\x04root\x12\x03$2a\x1a\x04root\x22\0"),
-        ],
+        vec![entry("shop", role_with_two_permissions)],
+        vec![entry("cert", user_without_password), entry("root", user_with_hash_and_role)],
     ];
     let names = [schema::AUTH, schema::ROLES, schema::USERS];
     let bytes = database(&names.into_iter().zip(expected.clone()).collect::<Vec<_>>());
@@ -212,6 +213,7 @@ fn users_of_old_versions_are_read_and_impossible_ones_can_only_be_left_out() {
         ];
         let role = RoleEntry { name: "old".into(), permissions };
         let user = UserEntry { name: "ann".into(), password: b"hash".into(), ..Default::default() };
+
         let bytes = database(&[
             (schema::AUTH, vec![(schema::AUTH_ENABLED.into(), vec![enabled])]),
             (schema::ROLES, vec![(b"old".into(), role.encode_to_vec())]),
@@ -219,6 +221,7 @@ fn users_of_old_versions_are_read_and_impossible_ones_can_only_be_left_out() {
         ]);
         read_with(&&bytes[..], Checksum::Ignored, policy)
     };
+
     let Restored { store, void_permissions, .. } =
         restored(0, "ann", UsersPolicy::Keep).expect("a backup");
     let both = oarlock_auth::Permission::new(oarlock_auth::Access::ReadWrite, "a", "");
@@ -227,6 +230,7 @@ fn users_of_old_versions_are_read_and_impossible_ones_can_only_be_left_out() {
         (&[both][..], 2)
     );
     assert!(store.users().user("ann").expect("a user").password().is_some(), "it has no options");
+
     for (enabled, key, expected) in
         [(1, "ann", "without the user root"), (2, "ann", "neither"), (0, "bob", "name")]
     {

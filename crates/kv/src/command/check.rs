@@ -181,6 +181,7 @@ mod tests {
             |ranges: &[Range], key: &Bytes| ranges.iter().any(|r| r.0 <= *key && *key < r.1);
         let mut puts = BTreeSet::new();
         let mut deletes = Vec::new();
+
         for request in requests() {
             if let Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, .. }) = request
             {
@@ -192,6 +193,7 @@ mod tests {
                 deletes.push((key.clone(), end));
             }
         }
+
         for request in requests() {
             let Request::RequestTxn(txn) = request else { continue };
             let (then, otherwise) = (model(&txn.success)?, model(&txn.failure)?);
@@ -202,12 +204,14 @@ mod tests {
             puts.extend(both);
             deletes.extend([then.1, otherwise.1].concat());
         }
+
         for request in requests() {
             let Request::RequestPut(put) = request else { continue };
             if is_in(&deletes, &put.key) || !puts.insert(put.key.clone()) {
                 return None;
             }
         }
+
         Some((puts, deletes))
     }
 

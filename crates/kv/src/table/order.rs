@@ -371,6 +371,7 @@ mod tests {
                 let zeros = "\0".repeat(rng.usize(..2) * (number % 3) as usize);
                 format!("{}{number:x}{zeros}", prefixes[rng.usize(..prefixes.len())]).into_bytes()
             };
+
             for revision in 2..12_000 {
                 let name = name(&mut rng);
                 let lookup = table.find(&name);
@@ -380,6 +381,7 @@ mod tests {
                     live,
                     "seed {seed}, revision {revision}: {name:?}"
                 );
+
                 // First mostly puts, then mostly deletes, so that blocks are split and emptied.
                 if rng.i64(0..14_000) > revision {
                     table.change(lookup, &name, revision, 0, Change::Put(Default::default(), 0));
@@ -391,6 +393,7 @@ mod tests {
                 if rng.u8(..10) == 0 {
                     table.purge(revision - rng.i64(0..20), usize::MAX);
                 }
+
                 if rng.u8(..20) == 0 {
                     let (from, to) = (pick(&mut rng, &map), pick(&mut rng, &map));
                     let (start, end) =
@@ -403,6 +406,7 @@ mod tests {
                     );
                 }
             }
+
             let mut at = table.order.seek(b"", &table.keys);
             let mut names = Vec::new();
             while let Some(id) = table.order.get(at) {

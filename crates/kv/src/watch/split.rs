@@ -45,6 +45,7 @@ mod tests {
         let lens = [10, 200, 30, 30, 500, 1, 1, 40, 300];
         let whole =
             WatchResponse { watch_id: 7, events: lens.map(event).into(), ..Default::default() };
+
         for most in [0, 50, 100, 300, 600, 5000] {
             let parts = split(whole.clone(), most);
             let count = parts.len();
@@ -63,6 +64,7 @@ mod tests {
                     assert!(more.encoded_len() > most, "{most} bytes had room for one more");
                 }
             }
+
             let events: Vec<Event> = parts.into_iter().flat_map(|part| part.events).collect();
             assert_eq!(events, whole.events, "at most {most}");
         }

@@ -265,6 +265,7 @@ fn a_damaged_backup_is_refused_or_the_backup_of_another_store() {
             1 => ETCD_3_5.to_vec(),
             _ => write(&store(&mut rng)),
         };
+
         let mut bytes = whole.clone();
         for _ in 0..=rng.u8(..3) {
             let at = rng.usize(..bytes.len() - CHECKSUM);
@@ -280,10 +281,12 @@ fn a_damaged_backup_is_refused_or_the_backup_of_another_store() {
         if bytes == whole {
             continue;
         }
+
         read(&bytes).expect_err("the checksum is of every byte");
         backup::status(&&bytes[..]).ok();
         let Ok(restored) = backup::read(&&bytes[..], Checksum::Ignored) else { continue };
         accepted += 1;
+
         let mut store = restored.store;
         let mut image = Vec::new();
         store.write_image(0, &mut image).expect("memory");
@@ -293,6 +296,7 @@ fn a_damaged_backup_is_refused_or_the_backup_of_another_store() {
             store.apply(&random::command(&mut rng, store.revision()), Answer::Wanted).ok();
         }
     }
+
     assert!(accepted > 20, "{accepted} were read");
 }
 

@@ -96,12 +96,14 @@ fn a_new_leader_adds_at_most_30_seconds_and_takes_none() {
         let (mut promised, mut in_flight) = (BTreeMap::new(), None);
         // The bound holds only while all leaders record.
         let is_mixed = seed % 4 == 0;
+
         for _ in 0..1500 {
             leader.now += Duration::from_nanos(rng.u64(..1_000_000_000));
             if let Some(entry) = in_flight.take() {
                 leader.apply(entry).expect("of this term");
             }
             in_flight = leader.next();
+
             let (id, now) = (rng.i64(1..8), leader.now);
             match (rng.u8(..60), leader.store.lease(id)) {
                 (0..5, Some(_)) => {
@@ -121,6 +123,7 @@ fn a_new_leader_adds_at_most_30_seconds_and_takes_none() {
                     }
                     let before: Vec<_> = promised.keys().map(|id| leader.left(*id)).collect();
                     leader.restart(!is_mixed || rng.bool());
+
                     for ((id, end), before) in promised.iter().zip(before) {
                         let (left, lease) = (leader.left(*id), leader.store.lease(*id));
                         let length = SECOND * lease.expect("it is there").ttl as u32;
@@ -135,6 +138,7 @@ fn a_new_leader_adds_at_most_30_seconds_and_takes_none() {
             }
         }
     }
+
     assert!(shortened > 1000, "only {shortened} leases got less than their full length");
 }
 

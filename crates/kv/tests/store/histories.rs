@@ -23,6 +23,7 @@ fn answers_are_those_of_the_model() {
         let (mut store, mut model) = (Store::new(Level::History), Model::default());
         // This store gets the same commands, but builds no answers and is never purged explicitly.
         let mut without_answers = Store::new(Level::History);
+
         for number in 0..COMMANDS {
             let op = random::command(&mut rng, model.revision);
             let context = format!("seed {seed}, command {number}: {op:?}");
@@ -36,18 +37,21 @@ fn answers_are_those_of_the_model() {
             if rng.u8(..8) == 0 {
                 store.purge(usize::MAX);
             }
+
             assert_eq!(
                 (store.revision(), store.compacted()),
                 (model.revision, model.compacted),
                 "{context}"
             );
             assert_eq!(store.digest(), without_answers.digest(), "{context}");
+
             for _ in 0..4 {
                 let range = random::range(&mut rng, model.revision);
                 let expected = model.range(&range);
                 assert_eq!(store.range(&range), expected, "{context}, then {range:?}");
                 assert_eq!(without_answers.range(&range), expected, "{context}, then {range:?}");
             }
+
             let revision = rng.i64(-1..=model.revision + 2);
             let changes = store.changes(revision).map(|changes| {
                 let event =
@@ -55,6 +59,7 @@ fn answers_are_those_of_the_model() {
                 changes.map(event).collect()
             });
             assert_eq!(changes, model.changes(revision), "{context}, then from {revision}");
+
             let leases: Vec<_> = store.leases().map(|lease| (lease.id, lease.ttl)).collect();
             assert_eq!(leases, model.leases.clone().into_iter().collect::<Vec<_>>(), "{context}");
             assert_eq!(store.alarms().collect::<Vec<_>>(), model.alarms(), "{context}");

@@ -100,6 +100,7 @@ impl World {
         let at = self.rng.usize(0..self.leaders.len());
         // Steps go to the most recent leaders.
         let at = at.max(self.leaders.len().saturating_sub(2 + self.rng.usize(0..2)));
+
         match self.rng.u8(0..16) {
             0 if self.rng.u8(0..4) == 0 => self.elect(),
             0..=4 => self.now += Duration::from_millis(self.rng.u64(0..700)),

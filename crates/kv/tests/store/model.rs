@@ -92,6 +92,7 @@ impl Model {
                 return Err(Refusal::NoSpace);
             }
         }
+
         let before = self.clone();
         let next = self.revision + 1;
         let reply = match op {
@@ -140,6 +141,7 @@ impl Model {
                 Ok(Reply::Alarm(self.revision, (held || change.raised).then_some(alarm)))
             }
         };
+
         if reply.is_err() {
             *self = before;
         }
@@ -268,6 +270,7 @@ impl Model {
         if range.count_only {
             return RangeResponse { header, count, ..Default::default() };
         }
+
         let limit = if range.limit > 0 { range.limit as usize } else { usize::MAX };
         let filters = [
             range.min_mod_revision,
@@ -284,6 +287,7 @@ impl Model {
                 && (filters[2] == 0 || kv.create_revision >= filters[2])
                 && (filters[3] == 0 || kv.create_revision <= filters[3])
         });
+
         let by_number = |kv: &KeyValue| match range.sort_target() {
             SortTarget::Version => kv.version,
             SortTarget::Create => kv.create_revision,
@@ -300,6 +304,7 @@ impl Model {
             SortOrder::Descend => kvs.sort_by_key(|kv| std::cmp::Reverse(rank(kv))),
             _ => kvs.sort_by_key(rank),
         }
+
         let more = kvs.len() > limit;
         kvs.truncate(limit);
         if range.keys_only {

@@ -316,11 +316,13 @@ fn requests_without_sense_never_reach_the_log() {
         check_put(&PutRequest { ignore_lease: true, lease: 1, ..put("k", "v") }),
         Err(Refusal::LeaseProvided)
     );
+
     assert_eq!(check_range(&get("")), Err(Refusal::EmptyKey));
     assert_eq!(
         check_range(&RangeRequest { sort_order: 9, ..get("k") }),
         Err(Refusal::InvalidSortOption)
     );
+
     let many = |count: usize| TxnRequest {
         success: (0..count).map(|number| op_put(&number.to_string(), "")).collect(),
         ..Default::default()
@@ -333,6 +335,7 @@ fn requests_without_sense_never_reach_the_log() {
         Err(Refusal::TooManyOps),
         "children share what the parent leaves"
     );
+
     let empty = TxnRequest { failure: vec![RequestOp::default()], ..Default::default() };
     assert_eq!(check_txn(&empty, MAX_TXN_OPS), Err(Refusal::KeyNotFound));
 }
@@ -368,6 +371,7 @@ fn no_key_is_written_twice_on_any_path() {
         (txn(vec![op_delete("a", ""), op_txn(txn(vec![], vec![op_put("a", "2")]))], vec![]), twice),
         (txn(vec![op_txn(txn(vec![op_delete("a", "")], vec![])), op_put("a", "1")], vec![]), twice),
     ];
+
     for (request, expected) in cases {
         assert_eq!(check_txn(&request, MAX_TXN_OPS), expected, "{request:?}");
     }
@@ -423,9 +427,11 @@ fn a_transaction_is_one_revision_and_sees_its_own_writes() {
         ],
         failure: vec![op_put("never", "")],
     };
+
     let response = store.txn(request).expect("valid");
     assert!(response.succeeded);
     assert_eq!((response.header.expect("always").revision, store.revision()), (7, 7));
+
     // Answers other than reads have no count, so a marker stands in its place.
     const PUT: i64 = -1;
     const DELETE: i64 = -2;
@@ -455,6 +461,7 @@ fn a_transaction_is_one_revision_and_sees_its_own_writes() {
             (TXN, Some(7))
         ]
     );
+
     assert_eq!(store.get("f"), Some((7, 7, 1, "6".into())));
     assert_eq!((store.get("b"), store.get("g"), store.get("never")), (None, None, None));
 }

@@ -60,6 +60,7 @@ fn a_long_read_shows_one_revision_whatever_changes_meanwhile() {
         for _ in 0..rng.usize(..300) {
             change(&mut rng, &shared);
         }
+
         let descending =
             RangeRequest { sort_order: SortOrder::Descend.into(), limit: 10, ..everything() };
         for request in [everything(), RangeRequest { count_only: true, ..everything() }, descending]
@@ -67,17 +68,20 @@ fn a_long_read_shows_one_revision_whatever_changes_meanwhile() {
             let expected = shared.with(|store| store.range(&request)).expect("the latest");
             let hash = shared.with(|store| store.hash(0)).expect("the latest");
             let revision = shared.with(Store::revision);
+
             let mut reading = shared.read(&request).expect("the latest");
             while !reading.step().expect("its allowance has no end") {
                 for _ in 0..rng.usize(..300) {
                     change(&mut rng, &shared);
                 }
             }
+
             assert_eq!(reading.finish(), expected, "seed {seed}, {level:?}: {request:?}");
             if shared.with(|store| store.compacted() <= revision) {
                 assert_eq!(shared.hash(revision), Ok(hash), "seed {seed}, {level:?}");
             }
         }
+
         while !shared.purge(1000) {}
         let size = shared.with(Store::size);
         assert_eq!(size.pinned_bytes, 0, "seed {seed}, {level:?}: nobody reads any more");
@@ -99,6 +103,7 @@ fn keys_of_the_past_are_counted_in_pieces_while_the_store_changes() {
                 shared.apply(&op, Answer::Unwanted).expect("a change");
             }
         };
+
         changes(500);
         let most = RangeRequest {
             key: "key 00500".into(),
@@ -108,6 +113,7 @@ fn keys_of_the_past_are_counted_in_pieces_while_the_store_changes() {
         let revision = shared.with(Store::revision);
         let expected = shared.with(|store| store.range(&most)).expect("the latest").kvs.len();
         changes(2800);
+
         for request in
             [RangeRequest { count_only: true, ..most.clone() }, RangeRequest { limit: 3, ..most }]
         {
@@ -123,6 +129,7 @@ fn keys_of_the_past_are_counted_in_pieces_while_the_store_changes() {
                 }
                 pieces += 1;
             }
+
             assert!(pieces > 1, "seed {seed}: {request:?} was answered in one piece");
             assert_eq!(reading.finish().count, expected as i64, "seed {seed}: {request:?}");
         }
@@ -265,6 +272,7 @@ fn a_transaction_of_long_reads_shows_one_moment() {
     let nested = TxnRequest { success: vec![range()], ..Default::default() };
     let nested = RequestOp { request: Some(Request::RequestTxn(nested)) };
     let txn = TxnRequest { success: vec![range(), nested], ..Default::default() };
+
     let is_done = AtomicBool::new(false);
     let answers = std::thread::scope(|threads| {
         threads.spawn(|| {
@@ -278,6 +286,7 @@ fn a_transaction_of_long_reads_shows_one_moment() {
         is_done.store(true, Ordering::Relaxed);
         answers
     });
+
     let mut revisions = BTreeSet::new();
     for answer in answers {
         let answer = answer.expect("the latest");
@@ -291,6 +300,7 @@ fn a_transaction_of_long_reads_shows_one_moment() {
         assert_eq!(first.kvs.len(), KEYS);
         assert!(first == second, "at {:?}", answer.header);
     }
+
     assert!(revisions.len() > 10, "nothing was changed between the reads");
 }
 
@@ -308,6 +318,7 @@ fn parts_of_an_answer_are_measured_with_a_bounded_look_at_the_keys() {
         ..Default::default()
     };
     store.apply(&Op::DeleteRange(delete), Answer::Unwanted).expect("a deletion");
+
     for (revision, limit) in [(old, 0), (old, 1200), (0, 0), (0, 2000)] {
         let mut rest = RangeRequest {
             key: "key".into(),
@@ -317,6 +328,7 @@ fn parts_of_an_answer_are_measured_with_a_bounded_look_at_the_keys() {
             ..Default::default()
         };
         let answer = store.range(&rest).expect("not compacted").kvs;
+
         let (mut keys, mut bytes, mut looks) = (0, 0, 0);
         loop {
             let part = store.with(|store| store.measure(&rest, 100)).expect("not compacted");
@@ -326,6 +338,7 @@ fn parts_of_an_answer_are_measured_with_a_bounded_look_at_the_keys() {
             let Some(next) = part.next.filter(|_| limit == 0 || rest.limit > 0) else { break };
             rest.key = next;
         }
+
         assert!(looks <= KEYS.div_ceil(100), "{looks} looks");
         assert_eq!(keys, answer.len());
         assert_eq!(bytes, answer.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>());

@@ -73,11 +73,13 @@ impl Simulated {
                 instant = instant.filter(|_| rng.bool()).map(|at| at + rng.u64(0..500));
             }
             free[client] = end + 1;
+
             let operation = self.operation(number, rng);
             let (called, end) = (Duration::from_micros(called), Duration::from_micros(end));
             let answered = answered.then_some((end, ()));
             calls.push((instant, Call { client: client as u64, operation, called, answered }));
         }
+
         calls.sort_by_key(|(instant, _)| *instant);
         let mut map = BTreeMap::new();
         let answer = |(instant, call): (Option<u64>, Call<Operation, ()>)| {

@@ -199,6 +199,7 @@ fn known_anomalies_are_found_with_the_calls_that_show_them() {
             &[1],
         ),
     ];
+
     for (what, history, calls) in anomalies {
         let found = contradiction(&history);
         assert_eq!(found.calls, calls, "{what}: {found}");

@@ -131,6 +131,7 @@ fn a_trusted_certificate_issues_only_within_its_limits() {
             it.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning];
         }),
     ];
+
     for (cause, change) in cases {
         let issuer = ca("limited", None, change);
         let (judge, issued) =
@@ -140,9 +141,11 @@ fn a_trusted_certificate_issues_only_within_its_limits() {
             let text = fault.expect_err("an unfit issuer counts").to_string();
             assert!(text.contains("CN=limited") && text.contains(cause), "{text}");
         }
+
         assert_eq!(setup.verdict(&judge, &[&leaf("two", Some(&good), plain)]), Ok(()), "{cause}");
         assert_eq!(setup.verdict(&judge.ignore_ca_limits(true), &[&issued]), Ok(()), "{cause}");
     }
+
     let for_servers = ca("servers", None, only_serves);
     let issued = leaf("one", Some(&for_servers), plain);
     let (accepted, dialled) = setup.verdicts(&setup.trusting(&[&for_servers]), &[&issued]);

@@ -362,6 +362,8 @@ fn payload_lens(table: &[u8]) -> impl Iterator<Item = u32> {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -462,11 +464,16 @@ mod tests {
         fn arbitrary_lengths_under_a_good_checksum_do_no_harm(
             head in any::<u32>(), count in 0u32..16, body in prop::collection::vec(any::<u8>(), 0..200),
         ) {
+            const BODY_LEN: Range<usize> = 4..8;
+            const KIND: usize = 8;
+            const HEAD_LEN: Range<usize> = 12..16;
+            const PAYLOAD_COUNT: Range<usize> = 16..20;
+
             let mut bytes = vec![0; HEADER_LEN];
-            bytes[4..8].copy_from_slice(&(body.len() as u32).to_be_bytes());
-            bytes[8] = Kind::Envelope as u8;
-            bytes[12..16].copy_from_slice(&(head % 256).to_be_bytes());
-            bytes[16..20].copy_from_slice(&count.to_be_bytes());
+            bytes[BODY_LEN].copy_from_slice(&(body.len() as u32).to_be_bytes());
+            bytes[KIND] = Kind::Envelope as u8;
+            bytes[HEAD_LEN].copy_from_slice(&(head % 256).to_be_bytes());
+            bytes[PAYLOAD_COUNT].copy_from_slice(&count.to_be_bytes());
             bytes.extend_from_slice(&body);
             let mut hasher = ChecksumKey::greeting().next();
             hasher.update(&bytes[4..]);

@@ -96,13 +96,16 @@ mod tests {
         assert_eq!(check_preface(&PREFACE), Ok(()));
         let refused = PrefaceError::Refused(Refusal::Incompatible { ours: 1, theirs: 2 });
         assert_eq!(check_preface(b"OARLOCK\x02"), Err(refused));
+
+        let tls_hello = b"\x16\x03\x01\x02\x00\x01\x00\x01";
+        let tls_alert = b"\x15\x03\x03\x00\x02\x02\x28\x00";
         for (bytes, stranger) in [
             (b"GET /raf", Stranger::Http),
             (b"POST /ra", Stranger::Http),
             (b"PRI * HT", Stranger::Http),
             (b"HTTP/1.1", Stranger::Http),
-            (b"\x16\x03\x01\x02\x00\x01\x00\x01", Stranger::Tls),
-            (b"\x15\x03\x03\x00\x02\x02\x28\x00", Stranger::Tls),
+            (tls_hello, Stranger::Tls),
+            (tls_alert, Stranger::Tls),
             (b"SSH-2.0-", Stranger::Garbage),
             (b"\0\0\0\0\0\0\0\0", Stranger::Garbage),
             (b"OARLOCX\x01", Stranger::Garbage),

@@ -68,6 +68,7 @@ fn the_lowest_bandwidth_delays_no_message_and_fires_no_timeout() {
         .snapshot_timeout(timeout)
         .snapshot_grace(Duration::ZERO);
     let (sender, _) = tcp_member(1, options.clone().snapshot_bandwidth(Some(NonZeroU64::MIN)));
+
     let receivers = [2, 3, 4].map(|id| {
         let (receiver, inbox) = tcp_member(id, options.clone());
         sender.add_peer(id, &[url(&receiver)]).expect("a good url");
@@ -76,6 +77,7 @@ fn the_lowest_bandwidth_delays_no_message_and_fires_no_timeout() {
         sender.send_snapshot(SnapshotEnvelope::new(id, "meta", MIB as u64), content, done);
         (id, receiver, inbox, outcome)
     });
+
     std::thread::sleep(2 * timeout);
     for (id, receiver, inbox, _) in &receivers {
         eventually("a heartbeat", || {
@@ -84,6 +86,7 @@ fn the_lowest_bandwidth_delays_no_message_and_fires_no_timeout() {
         });
         assert_eq!(receiver.stats().peers[&1].snapshots_received, 0, "the limit holds");
     }
+
     assert!(sender.set_snapshot_bandwidth(None));
     for (_, _, inbox, outcome) in &receivers {
         outcome.get().expect("no timeout has fired");

@@ -108,6 +108,7 @@ fn a_peer_that_is_removed_while_it_shakes_hands_is_not_heard() {
     let (one, first) = member(1);
     let address: SocketAddr = one.local_addrs()[0];
     one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
+
     let (wait, release, arrived) = gate();
     let removed = Arc::new(Mutex::new(false));
     let inner = Arc::clone(&removed);
@@ -116,6 +117,7 @@ fn a_peer_that_is_removed_while_it_shakes_hands_is_not_heard() {
         wait();
         if gone { Err(Refusal::Removed) } else { Ok(()) }
     });
+
     let hello = Greeting {
         purpose: purpose::MESSAGE,
         cluster: CLUSTER,
@@ -125,9 +127,11 @@ fn a_peer_that_is_removed_while_it_shakes_hands_is_not_heard() {
     };
     let mut two = Raw::greet(address, &hello);
     arrived.recv().expect("it is being judged");
+
     *removed.lock() = true;
     one.remove_peer(2);
     release();
+
     // Either the peer is refused, or it is admitted and its message received, which is the error.
     let mut answer = two.read_answer().expect("an answer");
     if answer.0 == WELCOME {
@@ -137,6 +141,7 @@ fn a_peer_that_is_removed_while_it_shakes_hands_is_not_heard() {
         let _ = two.stream.write_all(&frame(&mut two.send, ENVELOPE, b"zombie", &[]));
         answer = two.read().unwrap_or_default();
     }
+
     assert!(first.heads(Lane::Message).is_empty(), "a removed member was heard");
     assert_eq!(answer.0, REFUSAL, "it is told why");
 }

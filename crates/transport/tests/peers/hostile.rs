@@ -10,7 +10,7 @@ use oarlock_transport::{Lane, TcpOptions, TcpTransport, Transport};
 
 use crate::common::raw::{
     ENVELOPE, Greeting, HELLO, Key, PING, PREFACE, REFUSAL, Raw, RefusalRecord, SNAPSHOT_ACCEPTED,
-    SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_START, TO_DIALLER, WELCOME, code, frame, purpose,
+    SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_START, TO_DIALLER, WELCOME, code, field, frame, purpose,
 };
 use crate::common::{CLUSTER, Event, HOUR, Recorder, eventually, tcp_member};
 
@@ -56,6 +56,7 @@ fn silence_within_a_frame_ends_the_connection() {
 #[test]
 fn hellos_are_judged_and_refused_by_type() {
     let (one, handler, address) = listening_member(TcpOptions::new());
+
     for (greeting, expected) in [
         (
             Greeting { cluster: CLUSTER + 1, ..hello(purpose::MESSAGE) },
@@ -65,6 +66,7 @@ fn hellos_are_judged_and_refused_by_type() {
     ] {
         assert_eq!(Raw::greet(address, &greeting).refusal(), expected);
     }
+
     for (greeting, code) in [
         (Greeting { from: 0, ..hello(purpose::MESSAGE) }, code::REJECTED),
         (Greeting { from: 1, ..hello(purpose::MESSAGE) }, code::REJECTED),
@@ -87,6 +89,7 @@ fn hellos_are_judged_and_refused_by_type() {
     ] {
         assert_eq!(Raw::greet(address, &greeting).refusal().code, code, "{greeting:?}");
     }
+
     let largest = Greeting {
         hello: vec![0; MAX_HELLO],
         urls: vec!["http://a:1".into(); MAX_URLS],
@@ -94,6 +97,7 @@ fn hellos_are_judged_and_refused_by_type() {
     };
     let mut raw = Raw::greet(address, &largest);
     assert_eq!(raw.read_answer().expect("welcome").0, WELCOME);
+
     let events = handler.events();
     assert_eq!(
         events.iter().filter(|event| matches!(event, Event::Admitted(_))).count(),
@@ -125,7 +129,8 @@ fn strangers_are_counted_and_http_gets_a_sentence() {
     assert!(answer.contains("\r\nContent-Length: ") && answer.contains("_etcd-client"), "{answer}");
     counted(&one, "http", 1);
     let mut raw = Raw::connect(address);
-    raw.write(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03");
+    let tls_hello = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
+    raw.write(tls_hello);
     raw.assert_ended();
     counted(&one, "tls", 1);
     let mut raw = Raw::connect(address);
@@ -196,17 +201,20 @@ fn broken_frames_are_refused_by_type() {
         counted(&one, label, faults);
         count += 1;
     };
+
     broken("oversize", 1, &|raw| {
         // Nothing follows this header. A receiver that trusted it would wait, or allocate 4 GiB.
         let mut header = frame(&mut raw.send, ENVELOPE, b"", &[]);
-        header[4..8].copy_from_slice(&u32::MAX.to_be_bytes());
+        header[field::BODY_LEN].copy_from_slice(&u32::MAX.to_be_bytes());
         raw.write(&header);
     });
     broken("oversize", 2, &|raw| raw.send(ENVELOPE, &[0; MAX_FRAME + 1], &[]));
     broken("oversize", 3, &|raw| raw.send(ENVELOPE, b"", &[&b""[..]; 5]));
+
     broken("checksum", 1, &|raw| {
         let mut bytes = frame(&mut raw.send, ENVELOPE, b"head", &[b"payload"]);
-        bytes[30] ^= 1;
+        let within_payload = 30;
+        bytes[within_payload] ^= 1;
         raw.write(&bytes);
     });
     broken("checksum", 2, &|raw| {
@@ -214,11 +222,12 @@ fn broken_frames_are_refused_by_type() {
         let bytes = frame(&mut raw.send, ENVELOPE, b"head", &[]);
         raw.write(&[&bytes[..], &bytes].concat());
     });
+
     let unknown_kind = 99;
     broken("malformed", 1, &|raw| raw.send(unknown_kind, b"", &[]));
     broken("malformed", 2, &|raw| raw.send(HELLO, b"", &[]));
     broken("malformed", 3, &|raw| raw.send(SNAPSHOT_CHUNK, b"", &[b"x"]));
-    for (faults, reserved) in (4..).zip(9..12) {
+    for (faults, reserved) in (4..).zip(field::RESERVED) {
         broken("malformed", faults, &|raw| {
             // An envelope for another group, with a good checksum.
             let mut bytes = frame(&mut raw.send.clone(), ENVELOPE, b"head", &[]);
@@ -227,15 +236,19 @@ fn broken_frames_are_refused_by_type() {
             raw.write(&[&crc, &bytes[4..]].concat());
         });
     }
+
     broken("truncated", 1, &|raw| {
         let bytes = frame(&mut raw.send, ENVELOPE, b"head", &[b"payload"]);
-        raw.write(&bytes[..25]);
+        let within_head = 25;
+        raw.write(&bytes[..within_head]);
         raw.stream.shutdown(std::net::Shutdown::Write).expect("open");
     });
+
     // A frame at the limit is valid. A ping is not passed to the handler.
     let mut raw = Raw::admitted(address, &hello(purpose::MESSAGE));
     raw.send(PING, b"", &[]);
     raw.send(ENVELOPE, &[1; MAX_FRAME], &[]);
+
     // The valid frames: one of each connection, the first of the repeated pair, and the last.
     handler.wait_received(count + 2);
     assert!(handler.heads(Lane::Message).iter().all(|head| [4, MAX_FRAME].contains(&head.len())));

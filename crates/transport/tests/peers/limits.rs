@@ -113,11 +113,13 @@ fn connections_that_end_at_once_are_not_made_in_a_storm() {
             let _ = raw.stream.write_all(&[&PREFACE[..], &welcome].concat());
         }
     });
+
     let pauses = (Duration::from_millis(20), Duration::from_millis(500));
     let (one, handler) = tcp_member(1, TcpOptions::new().backoff(pauses.0, pauses.1));
     let start = Instant::now();
     one.add_peer(2, &[format!("http://{address}")]).expect("a good url");
     handler.wait_unreachable(2);
+
     // One of the two lanes has then paused seven times, each for at least half of the doubling value.
     eventually("16 connections", || count.load(Ordering::Relaxed) >= 16);
     let least = Duration::from_millis(20 + 40 + 80 + 160 + 320 + 500 + 500) / 2;

@@ -72,9 +72,11 @@ fn loss_duplication_and_reordering_happen_and_repeat_with_the_seed() {
         let (_two, inbox) = member(&network, 2, &[1]);
         let delay = Duration::ZERO..=Duration::from_millis(1);
         network.set_faults(Faults { delay, loss: 0.2, duplicate: 0.2, reorder: 0.2 });
+
         one.send(numbered(2, Lane::Message, SENT as u64));
         network.set_faults(Faults::default());
         one.send(numbered(2, Lane::Append, 1));
+
         // Waits long enough for delayed envelopes. The last one of the message lane is among the drawn ones.
         eventually("all that is under way arrives", || {
             let before = inbox.events().len();
@@ -83,14 +85,17 @@ fn loss_duplication_and_reordering_happen_and_repeat_with_the_seed() {
         });
         numbers(&inbox.heads(Lane::Message))
     };
+
     let first = run(SEED);
     let mut sorted = first.clone();
     sorted.sort_unstable();
     assert_ne!(first, sorted, "seed {SEED}: something was overtaken");
+
     let all = sorted.len();
     let mut second = run(SEED);
     second.sort_unstable();
     assert_eq!(sorted, second, "seed {SEED}: the same fates");
+
     sorted.dedup();
     assert!(sorted.len() < SENT, "seed {SEED}: something was lost");
     assert!(all > sorted.len(), "seed {SEED}: something arrived twice");

@@ -78,9 +78,11 @@ fn content_that_fails_or_has_another_length_is_not_accepted() {
             if self.0 < 100 { Ok(buffer.len()) } else { Err(io::Error::other("bad sector")) }
         }
     }
+
     let (one, _two, second) = pair();
     let result = send(&one, 1 << 30, Broken(0));
     assert!(matches!(result, Err(SnapshotSendError::Content(_))), "{result:?}");
+
     let result = send(&one, 101, Cursor::new(vec![0; 100]));
     assert!(
         matches!(result, Err(SnapshotSendError::WrongLength { declared: 101, .. })),
@@ -91,10 +93,12 @@ fn content_that_fails_or_has_another_length_is_not_accepted() {
         matches!(result, Err(SnapshotSendError::WrongLength { declared: 99, read: 100 })),
         "{result:?}"
     );
+
     let (done, outcome) = outcome();
     let head = Bytes::from(vec![0; (1 << 20) + 1]);
     one.send_snapshot(SnapshotEnvelope { to: 2, head, len: 0 }, Box::new(io::empty()), done);
     assert!(matches!(outcome.get(), Err(SnapshotSendError::HeadTooLarge { .. })));
+
     send(&one, 100, Cursor::new(vec![0; 100]))
         .expect("one that is right is accepted after all that");
     let events = second.events();

@@ -19,6 +19,7 @@ const TRANSFER_ID: u64 = 0x0102_0304_0506_0708;
 /// The usual input for checking a CRC-32, which is cbf43926.
 const CONTENT: &[u8] = b"123456789";
 const LEN: u64 = CONTENT.len() as u64;
+/// The length of the content in eight bytes, and its CRC-32.
 const DIGEST: &[u8] = b"\0\0\0\0\0\0\0\x09\xcb\xf4\x39\x26";
 /// The number of bytes that arrive on the first connection.
 const BREAK_AT: usize = 4;

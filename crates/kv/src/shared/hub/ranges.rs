@@ -224,6 +224,7 @@ mod tests {
                     let (span, id) = all.swap_remove(rng.usize(..all.len()));
                     ranges.remove(&span, id);
                 }
+
                 let key = key(&mut rng);
                 let mut found = Vec::new();
                 ranges.matching(&key, &mut |id| found.push(id));
@@ -233,6 +234,7 @@ mod tests {
                 expected.sort_unstable();
                 assert_eq!(found, expected, "seed {seed}, {id}: {key:?}");
             }
+
             let nodes = check(&ranges);
             all.sort_unstable();
             all.dedup_by(|a, b| a.0 == b.0);

@@ -81,6 +81,7 @@ fn watches_of_every_width_get_their_changes_within_what_they_reserved() {
             1..1000 => apply(&shared, &Op::Put(put(format!("a/{}", rng.u32(..2000)), "value"))),
             _ => apply(&shared, &Op::Put(put(format!("b/{}", rng.u32(..50)), vec![0; 200]))),
         };
+
         for _ in 0..2 {
             for _ in 0..4000 {
                 write(&mut rng);
@@ -92,6 +93,7 @@ fn watches_of_every_width_get_their_changes_within_what_they_reserved() {
                 }
             });
         }
+
         for (id, prefix) in (0..).zip(PREFIXES) {
             let expected: Vec<Event> = shared.with(|store| {
                 let changes = store.changes(1).expect("nothing is compacted");

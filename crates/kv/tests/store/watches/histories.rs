@@ -196,6 +196,7 @@ impl Client {
         let Some(response) = self.stream.next(self.now) else { return false };
         let WatchResponse { watch_id: id, events, .. } = response;
         let revision = response.header.expect("every response has one").revision;
+
         if response.created {
             let mut watch = self.asked.remove(0);
             if response.canceled {
@@ -265,6 +266,7 @@ fn run(seed: u64, level: Level, commands: usize, clients: usize, watches: usize)
             client.begin(&mut rng, &members, 1);
         }
     }
+
     let mut responses = 0;
     while cluster.commands.len() < commands {
         let member = rng.usize(..3);
@@ -274,6 +276,7 @@ fn run(seed: u64, level: Level, commands: usize, clients: usize, watches: usize)
             23 => members[member].install(&cluster, &mut rng),
             _ => _ = members[member].shared.purge(rng.usize(..50)),
         }
+
         for _ in 0..clients.len().div_ceil(3) {
             let number = rng.usize(..clients.len());
             let client = &mut clients[number];
@@ -294,6 +297,7 @@ fn run(seed: u64, level: Level, commands: usize, clients: usize, watches: usize)
             }
         }
     }
+
     for member in &mut members {
         for _ in 0..commands {
             member.apply(&cluster);
@@ -308,6 +312,7 @@ fn run(seed: u64, level: Level, commands: usize, clients: usize, watches: usize)
             assert_eq!(missing, [], "E2: never sent");
         }
     }
+
     drop(clients);
     for member in &members {
         while !member.shared.purge(1000) {}
@@ -317,6 +322,7 @@ fn run(seed: u64, level: Level, commands: usize, clients: usize, watches: usize)
             "kept for clients that are gone"
         );
     }
+
     let deletions = cluster.events.iter().filter(|event| event.r#type() == EventType::Delete);
     Seen { deletions: deletions.count(), responses }
 }

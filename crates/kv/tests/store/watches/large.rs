@@ -63,11 +63,13 @@ fn a_long_history_comes_in_whole_revisions_and_in_turns() {
     for number in 2..5000 {
         apply(&shared, &Op::Put(put(name(number), vec![0; 100])));
     }
+
     let mut client = Client::new(&shared);
     client.watch("a", "b", 1);
     client.watch("b", "c", 1);
     client.watch("b00999", "", 1);
     client.watch("c", "d", 1);
+
     let (mut next, mut order) = ([2, 3], Vec::new());
     while let Some(response) = client.next() {
         let id = response.watch_id;
@@ -85,6 +87,7 @@ fn a_long_history_comes_in_whole_revisions_and_in_turns() {
         assert!(next[id as usize] > header, "up to {header} everything was sent");
         assert!(response.events.len() <= 1000);
     }
+
     assert_eq!(next, [5000, 5001]);
     assert_eq!(order[..5], [0, 1, 2, 0, 1], "no watch waits for the whole history of another");
 }

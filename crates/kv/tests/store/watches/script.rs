@@ -88,6 +88,7 @@ impl Script {
                 _ => panic!("unknown step: {step}"),
             }
         }
+
         responses.join(" | ")
     }
 

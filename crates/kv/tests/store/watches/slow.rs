@@ -109,13 +109,16 @@ fn many_changes_for_many_watches_wake_only_those_that_they_concern() {
             }
             stream
         };
+
         for key in 0..500 {
             apply(&shared, &Op::Put(put(format!("many {key}"), "")));
         }
         let mut concerned = open(watches, "many", Arc::default());
         let mut other = open(1, "other", Arc::clone(&woken));
+
         let (key, range_end) = ("many".into(), "manz".into());
         apply(&shared, &Op::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }));
+
         assert_eq!(woken.load(Ordering::Relaxed), 0, "E7: woken beside {watches} watches");
         for _ in 0..watches {
             let deletions = concerned.next(Default::default()).expect("the deletions").events;

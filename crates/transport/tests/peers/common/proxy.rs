@@ -172,10 +172,12 @@ impl Wires {
                 self.changed.wait(&mut state);
             }
             drop(state);
+
             let count = match from.read(&mut buffer) {
                 Ok(0) | Err(_) => break,
                 Ok(count) => count,
             };
+
             let mut state = self.state.lock();
             if state.swallow[way as usize] {
                 continue;
@@ -189,12 +191,14 @@ impl Wires {
                 state.open.retain(|stream| !own.contains(&addresses(stream)));
                 return end(&mut vec![from, to]);
             }
+
             if let Some(after) = state.flip[way as usize] {
                 state.flip[way as usize] = after.checked_sub(count);
                 if after < count {
                     buffer[after] ^= 1 << (after % 8);
                 }
             }
+
             let slow = state.rate.map(|rate| Duration::from_secs(1) * count as u32 / rate);
             let time = state.delay + slow.unwrap_or_default();
             drop(state);
@@ -203,6 +207,7 @@ impl Wires {
                 break;
             }
         }
+
         let state = self.state.lock();
         if !state.swallow[way as usize] && state.half_cuts == half_cuts {
             let _ = to.shutdown(Shutdown::Write);

@@ -20,6 +20,16 @@ pub(crate) const SNAPSHOT_ACCEPTED: u8 = 10;
 pub(crate) const SNAPSHOT_RESUME: u8 = 12;
 pub(crate) const SNAPSHOT_RECEIVED: u8 = 13;
 
+/// The places of the fields in the header of a frame.
+pub(crate) mod field {
+    use std::ops::Range;
+
+    pub(crate) const BODY_LEN: Range<usize> = 4..8;
+    pub(crate) const KIND: usize = 8;
+    pub(crate) const RESERVED: Range<usize> = 9..12;
+    pub(crate) const PAYLOAD_COUNT: Range<usize> = 16..20;
+}
+
 /// The directions of a connection, as they go into its keys.
 pub(crate) const FROM_DIALLER: u8 = 1;
 pub(crate) const TO_DIALLER: u8 = 2;
@@ -235,13 +245,14 @@ impl Raw {
     pub(crate) fn read(&mut self) -> io::Result<(u8, Vec<u8>)> {
         let mut header = [0; 20];
         self.stream.read_exact(&mut header)?;
-        let len = u32::from_be_bytes(header[4..8].try_into().expect("four bytes"));
+        let len = u32::from_be_bytes(header[field::BODY_LEN].try_into().expect("four bytes"));
         let mut body = vec![0; len as usize];
         self.stream.read_exact(&mut body)?;
         let crc = self.receive.crc(&[&header[4..], &body].concat());
         assert_eq!(crc, header[..4], "checksum");
-        let payloads = u32::from_be_bytes(header[16..20].try_into().expect("four bytes"));
-        Ok((header[8], body[4 * payloads as usize..].to_vec()))
+        let payloads =
+            u32::from_be_bytes(header[field::PAYLOAD_COUNT].try_into().expect("four bytes"));
+        Ok((header[field::KIND], body[4 * payloads as usize..].to_vec()))
     }
 
     /// Expects a refusal, after any signs of life, and then the end of the connection.
