@@ -66,6 +66,8 @@ impl Drop for SnapshotPermit {
 mod tests {
     use std::sync::mpsc;
 
+    use assert_matches::assert_matches;
+
     use super::*;
 
     #[test]
@@ -73,12 +75,12 @@ mod tests {
         let (sender, receiver) = mpsc::channel();
         let done: SnapshotDone = Box::new(move |result| drop(sender.send(result)));
         SnapshotCompletion::new(done).report(Ok(()));
-        assert!(matches!(receiver.recv(), Ok(Ok(()))));
+        assert_matches!(receiver.recv(), Ok(Ok(())));
         assert!(receiver.recv().is_err(), "it was called once and is gone");
 
         let (sender, receiver) = mpsc::channel();
         drop(SnapshotCompletion::new(Box::new(move |result| drop(sender.send(result)))));
-        assert!(matches!(receiver.recv(), Ok(Err(SnapshotSendError::Stopped))));
+        assert_matches!(receiver.recv(), Ok(Err(SnapshotSendError::Stopped)));
     }
 
     #[test]

@@ -136,6 +136,7 @@ impl Walk<'_> {
 
 #[cfg(test)]
 mod tests {
+    use assert_matches::assert_matches;
     use proptest::prelude::*;
     use prost::Message;
 
@@ -160,10 +161,13 @@ mod tests {
     fn the_limit_is_what_the_first_version_could_decode() {
         let put = field(2, &field(1, b"k"));
         let (most, more) = (nested(48, &put), nested(49, &put));
-        assert!(!is_too_deep(&most) && Command::decode(&most[..]).is_ok());
-        assert!(is_too_deep(&more) && Command::decode(&more[..]).is_err());
+        assert!(!is_too_deep(&most));
+        assert_matches!(Command::decode(&most[..]), Ok(_));
+        assert!(is_too_deep(&more));
+        assert_matches!(Command::decode(&more[..]), Err(_));
         // An empty operation is two levels less.
-        assert!(!is_too_deep(&nested(49, &[])) && is_too_deep(&nested(50, &[])));
+        assert!(!is_too_deep(&nested(49, &[])));
+        assert!(is_too_deep(&nested(50, &[])));
         // The walk is not recursive, so no depth overflows the stack.
         assert!(is_too_deep(&nested(20_000, &put)));
     }

@@ -1,5 +1,6 @@
 //! Answers that are encoded piece by piece (K7), while the store changes.
 
+use assert_matches::assert_matches;
 use fastrand::Rng;
 use oarlock_kv::{
     Answer, Listing, ReadError, Shared, Store,
@@ -142,7 +143,7 @@ fn a_listing_that_loses_its_revision_ends_with_an_error() {
     let mut rng = Rng::with_seed(1);
     let shared = filled(&mut rng, 10_000);
     let mut slow = list(&shared);
-    assert!(matches!(slow.next(), Some(Ok(_))));
+    assert_matches!(slow.next(), Some(Ok(_)));
     for number in 0..KEYS {
         shared.apply(&put(&mut rng, number), Answer::Unwanted).expect("a put");
     }

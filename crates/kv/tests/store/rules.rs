@@ -260,10 +260,11 @@ fn keys_only_and_count_only_leave_out_what_they_say() {
     let store = four_keys();
     let response =
         store.range(&RangeRequest { keys_only: true, ..between("a", "\0") }).expect("latest");
-    assert!(
-        response.kvs.iter().all(|kv| kv.value.is_empty() && kv.mod_revision > 0)
-            && response.kvs.len() == 4
-    );
+    for kv in &response.kvs {
+        assert!(kv.value.is_empty(), "{kv:?}");
+        assert!(kv.mod_revision > 0, "{kv:?}");
+    }
+    assert_eq!(response.kvs.len(), 4);
     let response = store
         .range(&RangeRequest { count_only: true, limit: 1, ..between("a", "\0") })
         .expect("latest");

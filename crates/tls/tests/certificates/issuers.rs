@@ -1,5 +1,6 @@
 //! Chains of certificates that `Authority` does not make: limits of issuers (C8, C9), and revocations (C7).
 
+use assert_matches::assert_matches;
 use oarlock_tls::Role;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
@@ -323,7 +324,7 @@ fn an_own_chain_that_fails_the_limits_is_refused() {
 
     let (cert, key) = (setup.bundle(&[&of_old]), setup.file(&of_old.key.serialize_pem()));
     let error = start(member(&of_good).dialler(&cert, key)).expect_err("it could not dial");
-    assert!(matches!(error, TlsError::Refused { path, .. } if path == cert));
+    assert_matches!(error, TlsError::Refused { path, .. } if path == cert);
     let list = setup.file(&good.list(&[&of_good], plain));
     start(member(&of_good).revoked(list)).expect_err("revoked");
     start(member(&leaf("elsewhere", None, plain))).expect("its peers may trust it");

@@ -106,8 +106,10 @@ fn two_sides_with_certificates_of_one_ca_connect() {
         let seen = seen.expect("let in").expect("it was demanded");
         assert_eq!(seen.common_name().as_deref(), Some("two"));
         assert_eq!(seen.hosts(), ["localhost", "127.0.0.1"]);
-        assert!(seen.is_for_host("LOCALHOST") && seen.is_for_host("127.0.0.1"));
-        assert!(!seen.is_for_host("127.0.0.2") && !seen.is_for_host("no host at all"));
+        assert!(seen.is_for_host("LOCALHOST"));
+        assert!(seen.is_for_host("127.0.0.1"));
+        assert!(!seen.is_for_host("127.0.0.2"));
+        assert!(!seen.is_for_host("no host at all"));
     }
 }
 

@@ -364,6 +364,7 @@ fn payload_lens(table: &[u8]) -> impl Iterator<Item = u32> {
 mod tests {
     use std::ops::Range;
 
+    use assert_matches::assert_matches;
     use proptest::prelude::*;
 
     use super::*;
@@ -501,17 +502,17 @@ mod tests {
         for len in [LIMITS.body - 1, LIMITS.body] {
             assert!(read(&sealed(len, 0)).is_ok(), "{len}");
         }
-        assert!(matches!(
+        assert_matches!(
             read(&sealed(LIMITS.body + 1, 0)),
             Err(FrameError::Oversize { len: 65_537, limit: 65_536 })
-        ));
+        );
         for count in [LIMITS.payloads - 1, LIMITS.payloads] {
             assert!(read(&sealed(100, count)).is_ok(), "{count}");
         }
-        assert!(matches!(
+        assert_matches!(
             read(&sealed(100, 9)),
             Err(FrameError::TooManyPayloads { count: 9, limit: 8 })
-        ));
+        );
     }
 
     #[test]
@@ -521,7 +522,7 @@ mod tests {
         let first = frame(&mut ours.clone(), Kind::Ping, b"", &[]);
         assert!(read(&first, &mut ours.clone(), LIMITS).is_ok());
         for mut key in [back, other, ChecksumKey::greeting()] {
-            assert!(matches!(read(&first, &mut key, LIMITS), Err(FrameError::Checksum)));
+            assert_matches!(read(&first, &mut key, LIMITS), Err(FrameError::Checksum));
         }
         read(&first, &mut ours, LIMITS).expect("the first time");
         assert!(
@@ -533,7 +534,7 @@ mod tests {
     #[test]
     fn an_end_between_frames_is_not_an_end_within_one() {
         let bytes = frame(&mut ChecksumKey::greeting(), Kind::Envelope, b"head", &[vec![7; 100]]);
-        assert!(matches!(read(&[], &mut ChecksumKey::greeting(), LIMITS), Err(FrameError::Closed)));
+        assert_matches!(read(&[], &mut ChecksumKey::greeting(), LIMITS), Err(FrameError::Closed));
         for end in 1..bytes.len() {
             let result = read(&bytes[..end], &mut ChecksumKey::greeting(), LIMITS);
             assert!(matches!(result, Err(FrameError::Truncated)), "cut at {end}: {result:?}");
@@ -580,10 +581,10 @@ mod tests {
         let bytes = frame(&mut ChecksumKey::greeting(), Kind::Envelope, &vec![1; 16 << 20], &[]);
         let mut few = Watched(&bytes[..100_000], 0);
         let header = read_header(&mut few, limits).expect("a good header");
-        assert!(matches!(
+        assert_matches!(
             read_body(&mut few, &header, &mut ChecksumKey::greeting()),
             Err(FrameError::Truncated)
-        ));
+        );
         assert!(few.1 <= 2 * 100_000, "asked for {} bytes at once when 100,000 had come", few.1);
     }
 }

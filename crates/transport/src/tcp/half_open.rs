@@ -97,7 +97,8 @@ mod tests {
         assert_eq!(idle.len(), MAX / 2);
         std::thread::sleep(EVICTION_AGE);
         let newer = enter(&half_open, [10, 0, 0, 1]).expect("it replaces an idle one");
-        assert!(!is_open(&half_open, &idle[0]) && is_open(&half_open, &idle[1]));
+        assert!(!is_open(&half_open, &idle[0]));
+        assert!(is_open(&half_open, &idle[1]));
         assert!(is_open(&half_open, &newer));
         drop((idle, newer));
         assert_eq!(half_open.len(), 0);

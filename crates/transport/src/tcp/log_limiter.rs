@@ -41,7 +41,8 @@ mod tests {
         let log_limiter = LogLimiter::default();
         assert!(log_limiter.claim("checksum", 1));
         assert!(!log_limiter.claim("checksum", 1));
-        assert!(log_limiter.claim("checksum", 2) && log_limiter.claim("oversize", 1));
+        assert!(log_limiter.claim("checksum", 2));
+        assert!(log_limiter.claim("oversize", 1));
         let logged =
             (0..2 * MAX_ENTRIES as u64).filter(|peer| log_limiter.claim("flood", *peer)).count();
         assert_eq!(logged, MAX_ENTRIES - 3);

@@ -206,7 +206,8 @@ mod tests {
         let reverse_dials = ReverseDialLimiter::default();
         let [message, append, _] = Purpose::REVERSE;
         let long = Duration::from_secs(3600);
-        assert!(reverse_dials.begin(message, long) && reverse_dials.begin(append, long));
+        assert!(reverse_dials.begin(message, long));
+        assert!(reverse_dials.begin(append, long));
         assert!(!reverse_dials.begin(message, long), "it was opened a moment ago");
         assert!(reverse_dials.begin(message, Duration::ZERO), "the pause is over");
         assert!(!reverse_dials.begin(Purpose::Snapshot, long), "the sender dials these");

@@ -182,6 +182,8 @@ impl fmt::Display for Urls {
 
 #[cfg(test)]
 mod tests {
+    use assert_matches::assert_matches;
+
     use super::*;
 
     #[test]
@@ -230,7 +232,7 @@ mod tests {
         ] {
             assert!(matches!(PeerUrl::parse(url), Err(PeerError::BadUrl { .. })), "{url:?}");
         }
-        assert!(matches!(PeerUrl::parse_all(7, &[]), Err(PeerError::NoUrl { id: 7 })));
+        assert_matches!(PeerUrl::parse_all(7, &[]), Err(PeerError::NoUrl { id: 7 }));
     }
 
     #[test]
@@ -248,7 +250,8 @@ mod tests {
         let url = PeerUrl::parse("HTTPS://Node-1:2380");
         if cfg!(feature = "tls") {
             let url = url.expect("supported");
-            assert!(url.is_secure() && url.target() == ("node-1", 2380));
+            assert!(url.is_secure(), "{url:?}");
+            assert_eq!(url.target(), ("node-1", 2380));
             assert_ne!(url, PeerUrl::parse("http://node-1:2380").expect("supported"));
         } else {
             assert!(url.expect_err("no TLS").to_string().contains("feature `tls`"));

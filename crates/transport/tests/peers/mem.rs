@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::common::{
     CLUSTER, Event, Recorder, assert_threads_end, envelope, eventually, outcome, stopped,
 };
+use assert_matches::assert_matches;
 use bytes::Bytes;
 use oarlock_transport::{
     Faults, FrameFault, Identity, Lane, MemNetwork, MemTransport, PeerError, Refusal,
@@ -269,7 +270,7 @@ fn snapshots_arrive_whole_or_say_why_not() {
             Err(io::Error::other("bad sector"))
         }
     }
-    assert!(matches!(send(5, Box::new(Broken)), Err(SnapshotSendError::Content(_))));
+    assert_matches!(send(5, Box::new(Broken)), Err(SnapshotSendError::Content(_)));
     *second.after_snapshot.lock() = Box::new(|| Err(Refusal::rejected("no room")));
     let refused = send(5, Box::new(io::Cursor::new(vec![0; 5])));
     assert!(
@@ -285,7 +286,7 @@ fn snapshots_arrive_whole_or_say_why_not() {
 
     let (done, outcome) = outcome();
     one.send_snapshot(snapshot(9, 1), Box::new(io::empty()), done);
-    assert!(matches!(outcome.get(), Err(SnapshotSendError::UnknownPeer { id: 9 })));
+    assert_matches!(outcome.get(), Err(SnapshotSendError::UnknownPeer { id: 9 }));
 }
 
 #[test]
@@ -307,15 +308,15 @@ fn stop_is_idempotent_bounded_and_resolves_snapshots() {
     eventually("some of it is read", || given.load(Ordering::Relaxed) > 0);
     let (done, busy) = outcome();
     one.send_snapshot(snapshot(2, 1), Box::new(io::empty()), done);
-    assert!(matches!(busy.get(), Err(SnapshotSendError::Busy)));
+    assert_matches!(busy.get(), Err(SnapshotSendError::Busy));
     let one = stopped(stopped(one));
-    assert!(matches!(first.get(), Err(SnapshotSendError::Stopped)));
+    assert_matches!(first.get(), Err(SnapshotSendError::Stopped));
     second.wait("the broken snapshot", |events| {
         events.iter().any(|event| matches!(event, Event::BrokenSnapshot { .. }))
     });
     let (done, late) = outcome();
     one.send_snapshot(snapshot(2, 1), Box::new(io::empty()), done);
-    assert!(matches!(late.get(), Err(SnapshotSendError::Stopped)));
+    assert_matches!(late.get(), Err(SnapshotSendError::Stopped));
     assert_threads_end(one, &handler);
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
+use assert_matches::assert_matches;
 use oarlock_transport::{Refusal, SnapshotSendError, TcpOptions, TcpTransport, Transport};
 use parking_lot::Mutex;
 
@@ -250,7 +251,7 @@ fn removing_the_peer_ends_the_grace_time_on_both_sides() {
     let running = pair.begin_slowly();
     pair.disconnect();
     pair.sender.remove_peer(2);
-    assert!(matches!(running.get(), Err(SnapshotSendError::PeerRemoved)));
+    assert_matches!(running.get(), Err(SnapshotSendError::PeerRemoved));
     pair.receiver.remove_peer(1);
     pair.inbox.wait_broken_snapshot();
 }
@@ -261,7 +262,7 @@ fn stopping_ends_the_grace_time_on_both_sides() {
     let running = pair.begin_slowly();
     pair.disconnect();
     pair.sender.stop();
-    assert!(matches!(running.get(), Err(SnapshotSendError::Stopped)));
+    assert_matches!(running.get(), Err(SnapshotSendError::Stopped));
     pair.receiver.stop();
     pair.inbox.wait_broken_snapshot();
 }

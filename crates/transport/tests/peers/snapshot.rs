@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use bytes::Bytes;
 use oarlock_transport::{
     Lane, Refusal, SnapshotEnvelope, SnapshotSendError, TcpOptions, TcpTransport, Transport,
@@ -97,7 +98,7 @@ fn content_that_fails_or_has_another_length_is_not_accepted() {
     let (done, outcome) = outcome();
     let head = Bytes::from(vec![0; (1 << 20) + 1]);
     one.send_snapshot(SnapshotEnvelope { to: 2, head, len: 0 }, Box::new(io::empty()), done);
-    assert!(matches!(outcome.get(), Err(SnapshotSendError::HeadTooLarge { .. })));
+    assert_matches!(outcome.get(), Err(SnapshotSendError::HeadTooLarge { .. }));
 
     send(&one, 100, Cursor::new(vec![0; 100]))
         .expect("one that is right is accepted after all that");
@@ -203,19 +204,19 @@ fn removing_the_peer_or_stopping_ends_a_snapshot() {
     one.remove_peer(2);
     let result = running.get();
     assert!(matches!(result, Err(SnapshotSendError::PeerRemoved)), "{result:?}");
-    assert!(matches!(send(&one, 1, io::empty()), Err(SnapshotSendError::UnknownPeer { id: 2 })));
+    assert_matches!(send(&one, 1, io::empty()), Err(SnapshotSendError::UnknownPeer { id: 2 }));
 
     one.add_peer(2, &[url(&two)]).expect("a good peer");
     let (content, given) = endless();
     let running = begin_snapshot(&one, UNKNOWN_LEN, content);
     eventually("some of it is sent", || given.load(Ordering::Relaxed) > 1 << 20);
     one.pause();
-    assert!(matches!(send(&one, 1, io::empty()), Err(SnapshotSendError::Paused)));
+    assert_matches!(send(&one, 1, io::empty()), Err(SnapshotSendError::Paused));
     one.resume();
     let one = stopped(one);
     let result = running.get();
     assert!(matches!(result, Err(SnapshotSendError::Stopped)), "{result:?}");
-    assert!(matches!(send(&one, 1, io::empty()), Err(SnapshotSendError::Stopped)));
+    assert_matches!(send(&one, 1, io::empty()), Err(SnapshotSendError::Stopped));
     assert_threads_end(one, &first);
 }
 

@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
+use assert_matches::assert_matches;
 use oarlock_transport::{Refusal, SnapshotSendError, TcpOptions, TcpTransport, Transport};
 
 use crate::common::content::{MIB, UNKNOWN_LEN, begin_snapshot};
@@ -186,7 +187,7 @@ fn a_receiver_of_the_first_release_gets_the_frames_that_it_knows() {
 
     let running = begin_snapshot(&sender, UNKNOWN_LEN, CONTENT);
     let _raw = accept();
-    assert!(matches!(running.get(), Err(SnapshotSendError::LengthRequired)));
+    assert_matches!(running.get(), Err(SnapshotSendError::LengthRequired));
 }
 
 #[test]
@@ -228,7 +229,7 @@ fn a_blocked_write_is_given_up_when_the_keepalives_stop() {
     let (sender, listener) = sender(options().idle_timeout(idle).write_timeout(idle / 25));
     let outcome = begin_snapshot(&sender, 1 << 30, io::repeat(7));
     let _unread = Raw::accept(&listener, &greeting(2, 1, false));
-    assert!(matches!(outcome.get(), Err(SnapshotSendError::Lost(_))));
+    assert_matches!(outcome.get(), Err(SnapshotSendError::Lost(_)));
 }
 
 /// Begins a snapshot that can be resumed.

@@ -10,6 +10,7 @@ use crate::common::{
     BOUND, CLUSTER, Event, NOWHERE, Recorder, assert_threads_end, envelope, eventually, member_at,
     raw, returns, stopped, url, with_growing_timeout, without_timeouts,
 };
+use assert_matches::assert_matches;
 use bytes::Bytes;
 use oarlock_transport::{
     Envelope, FrameFault, Identity, Lane, PeerError, QueryError, Refusal, Shed, TcpError,
@@ -497,7 +498,7 @@ fn stop_is_idempotent_and_bounded_whatever_is_queued() {
     let one = stopped(stopped(one));
     inbox.wait_received(QUEUED);
     assert_eq!(one.add_peer(5, &[NOWHERE.into()]), Err(PeerError::Stopped));
-    assert!(matches!(one.start(Recorder::new()), Err(TcpError::Stopped)));
+    assert_matches!(one.start(Recorder::new()), Err(TcpError::Stopped));
     one.send(vec![envelope(4, Lane::Message, "too late")]);
     assert_threads_end(one, &first);
     TcpListener::bind(port.address).expect("the port is free again");
@@ -530,9 +531,9 @@ fn a_transport_that_was_not_started_still_stops() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("bound");
     let result = TcpTransport::bind(Identity::new(1, CLUSTER), address, options());
-    assert!(matches!(result, Err(TcpError::Listen { .. })));
+    assert_matches!(result, Err(TcpError::Listen { .. }));
     let result = TcpTransport::bind(Identity::new(0, CLUSTER), "127.0.0.1:0", options());
-    assert!(matches!(result, Err(TcpError::Identity { .. })));
+    assert_matches!(result, Err(TcpError::Identity { .. }));
 }
 
 #[test]
@@ -542,7 +543,7 @@ fn peers_need_ids_and_urls() {
     assert_eq!(one.add_peer(0, &good), Err(PeerError::ZeroId));
     assert_eq!(one.add_peer(1, &good), Err(PeerError::OwnId { id: 1 }));
     assert_eq!(one.add_peer(2, &[]), Err(PeerError::NoUrl { id: 2 }));
-    assert!(matches!(one.add_peer(2, &["http://127.0.0.1".into()]), Err(PeerError::BadUrl { .. })));
+    assert_matches!(one.add_peer(2, &["http://127.0.0.1".into()]), Err(PeerError::BadUrl { .. }));
     assert!(one.stats().peers.is_empty());
     one.add_peer(2, &good).expect("a good peer");
     one.add_peer(2, &good).expect("again");
@@ -552,24 +553,24 @@ fn peers_need_ids_and_urls() {
 fn questions_are_answered_without_an_id() {
     let (one, first) = member(1, options());
     let urls = [url(&one)];
-    assert!(matches!(
+    assert_matches!(
         query_members(&urls, BOUND),
         Err(QueryError::Refused { refusal: Refusal::NoAnswer, .. })
-    ));
+    );
     *first.members.lock() = Some(vec![7; 300_000].into());
     assert_eq!(query_members(&urls, BOUND).expect("an answer"), vec![7; 300_000]);
     let reserved = ReservedPort::new();
     let dead = reserved.address;
     let both = [format!("http://{dead}"), url(&one)];
     assert!(query_members(&both, BOUND).is_ok(), "the second one answers");
-    assert!(matches!(query_members(&both[..1], BOUND), Err(QueryError::Unreachable { .. })));
-    assert!(matches!(
+    assert_matches!(query_members(&both[..1], BOUND), Err(QueryError::Unreachable { .. }));
+    assert_matches!(
         query(&urls, "unknown kind", Bytes::new(), BOUND),
         Err(QueryError::Refused { .. })
-    ));
+    );
     let long = Bytes::from(vec![0; 40_000]);
-    assert!(matches!(query(&urls, "members", long, BOUND), Err(QueryError::TooLong { .. })));
-    assert!(matches!(query_members(&[], BOUND), Err(QueryError::Url(_))));
+    assert_matches!(query(&urls, "members", long, BOUND), Err(QueryError::TooLong { .. }));
+    assert_matches!(query_members(&[], BOUND), Err(QueryError::Url(_)));
     assert_eq!(one.stats().queries, 2);
 
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");

@@ -5,6 +5,7 @@ use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
+use assert_matches::assert_matches;
 use bytes::Bytes;
 use oarlock_ports::require_addresses;
 use oarlock_transport::tls::{Authority, Request, Tls, TlsError, TlsOptions};
@@ -122,7 +123,10 @@ fn members_with_certificates_exchange_messages_and_snapshots() {
     let snapshot = SnapshotEnvelope { to: 2, head: Bytes::from_static(b"meta"), len };
     one.send_snapshot(snapshot, Box::new(std::io::repeat(7).take(len)), done);
     result.get().expect("accepted");
-    assert!(one.stats().faults.is_empty() && two.stats().faults.is_empty());
+    for member in [&one, &two] {
+        let faults = member.stats().faults;
+        assert!(faults.is_empty(), "{faults:?}");
+    }
 }
 
 #[test]
@@ -171,7 +175,7 @@ fn a_member_that_is_not_known_yet_proves_the_urls_that_it_names() {
         (two, second)
     };
     let (_lies, second) = two(host(1));
-    assert!(matches!(second.wait_refused(1), Refusal::WrongCertificate { .. }));
+    assert_matches!(second.wait_refused(1), Refusal::WrongCertificate { .. });
     let (two, _) = two(host(2));
     deliver_on_both_lanes(&two, 1, &first, "admitted");
 }
@@ -273,12 +277,12 @@ fn certificates_have_to_fit_the_listeners() {
     let port = ReservedPort::new();
     let refused =
         TcpTransport::bind_urls(identity(), &[format!("https://{}", port.address)], options());
-    assert!(matches!(refused, Err(TcpError::Certificates { .. })));
+    assert_matches!(refused, Err(TcpError::Certificates { .. }));
     ca.issue("one", &Request::new([host(1)]));
     let path = |kind: &str| ca.dir.path().join(format!("one.{kind}"));
     let trusts_nobody = options().tls(load(TlsOptions::new(path("pem"), path("key"))));
     let refused = TcpTransport::bind(identity(), "127.0.0.1:0", trusts_nobody);
-    assert!(matches!(refused, Err(TcpError::Certificates { .. })));
+    assert_matches!(refused, Err(TcpError::Certificates { .. }));
 }
 
 /// A process that wants to join has a certificate, and no member id.
@@ -457,9 +461,7 @@ fn a_member_whose_own_chain_fails_the_limits_does_not_start() {
     let error = start(files()).expect_err("it starts, and is cut off");
     let text = error.to_string();
     assert!(text.contains("expired on 2001-") && text.contains("ignore_ca_limits"), "{text}");
-    assert!(
-        matches!(error, TcpError::OwnCertificate(TlsError::Refused { path, .. }) if path == cert)
-    );
+    assert_matches!(error, TcpError::OwnCertificate(TlsError::Refused { path, .. }) if path == cert);
     start(files().ignore_ca_limits(true)).expect("as before");
 }
 
@@ -487,5 +489,5 @@ fn a_member_that_is_added_during_the_handshake_of_an_impostor_keeps_its_place() 
         assert_eq!(stats.connects, 0, "the impostor was admitted");
         stats.connect_failures == 2
     });
-    assert!(matches!(told.wait_refused(1), Refusal::WrongCertificate { .. }));
+    assert_matches!(told.wait_refused(1), Refusal::WrongCertificate { .. });
 }

@@ -201,7 +201,8 @@ mod tests {
         let branches = [&node.left, &node.right];
         let count = branches.map(check).iter().sum::<usize>() + 1;
         let [left, right] = branches.map(Ranges::height);
-        assert!(left.abs_diff(right) <= 1 && node.height == left.max(right) + 1);
+        assert!(left.abs_diff(right) <= 1, "branches of the heights {left} and {right}");
+        assert_eq!(node.height, left.max(right) + 1);
         let ends = branches.into_iter().filter_map(|branch| Some(&branch.0.as_ref()?.end));
         assert_eq!(ends.chain([&node.span.end]).max(), Some(&node.end));
         count

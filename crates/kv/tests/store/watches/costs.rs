@@ -141,7 +141,10 @@ fn a_wide_watch_does_not_visit_the_keys_that_have_not_changed() {
     }
     apply(&shared, &Op::Put(put("wide/9", "")));
     client.read(usize::MAX, || {});
-    assert!(client.events.len() == 20 && client.events.values().all(|events| events.len() == 2));
+    assert_eq!(client.events.len(), 20);
+    for (id, events) in &client.events {
+        assert_eq!(events.len(), 2, "watch {id}");
+    }
     assert!(client.pauses <= 8, "E7: {} pauses", client.pauses);
 }
 
