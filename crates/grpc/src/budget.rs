@@ -516,7 +516,8 @@ mod tests {
         let (careless, paused) = (budget.connection(), budget.connection());
         let _unread = (careless.reserve(16 * KIB).await, paused.reserve(2 * KIB).await);
         assert!(reserve_soon(&careless, 5).await.is_none());
-        assert!(is_evicted(&careless) && !is_evicted(&paused));
+        assert!(is_evicted(&careless));
+        assert!(!is_evicted(&paused));
     }
 
     #[tokio::test(start_paused = true)]
@@ -546,7 +547,8 @@ mod tests {
         tokio::time::sleep(LIMITS.stall_timeout).await;
         drop(tokio::time::timeout(LIMITS.stall_timeout / 3, healthy.reserve(10 * KIB)).await);
         assert!(frozen.iter().all(is_evicted), "S7: a frozen connection is left");
-        assert!(!is_evicted(&harmless) && !is_evicted(&healthy));
+        assert!(!is_evicted(&harmless));
+        assert!(!is_evicted(&healthy));
         assert_eq!(budget.0.common_warning.count(), 1);
     }
 }

@@ -283,7 +283,8 @@ mod tests {
         let complete = |bytes| upload(&budget, bytes).and_then(|mut it| it.take());
         let large = complete(7 * MIB).expect("it fits");
         let stalled: Vec<_> = (0..100).map(|_| upload(&budget, SMALL_BYTES)).collect();
-        assert!(stalled.iter().all(Result::is_ok) && budget.used() == 8 * MIB);
+        assert_eq!(stalled.iter().position(Result::is_err), None);
+        assert_eq!(budget.used(), 8 * MIB);
         let small: Vec<_> = (0..16).map(|_| complete(SMALL_BYTES).expect("room is made")).collect();
         assert_eq!(complete(SMALL_BYTES).err(), Some(OverBudget), "a complete body was dropped");
         complete(UNCOUNTED_REQUEST_BYTES).expect("it is not counted");
@@ -303,6 +304,8 @@ mod tests {
         let last = Vec::from(upload.pop(700).expect("it was kept"));
         assert_eq!(last.capacity(), 1, "S6: the last piece keeps the whole buffer");
         taken.extend(last);
-        assert!(taken == sent && upload.is_empty() && budget.used() == 0);
+        assert!(taken == sent, "the {} bytes taken are not the {} sent", taken.len(), sent.len());
+        assert!(upload.is_empty(), "{} bytes are left", upload.len());
+        assert_eq!(budget.used(), 0);
     }
 }

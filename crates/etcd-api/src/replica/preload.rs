@@ -142,7 +142,8 @@ mod tests {
     fn only_the_whole_snapshot_that_the_log_names_is_used() {
         let dir = tempfile::tempdir().expect("a directory");
         let snap = dir.path().join("snap");
-        assert!(Preload::begin(&snap).is_none() && !snap.exists());
+        assert!(Preload::begin(&snap).is_none());
+        assert!(!snap.exists());
         let (snapshots, id) = found(dir.path(), Store::default());
 
         let preloads = |wanted| Preload::begin(&snap).expect("a file").finish(wanted).is_some();

@@ -219,7 +219,8 @@ mod tests {
     fn methods_have_their_paths() {
         let counts = crate::metrics::ClientCounts::new(false);
         for (place, method) in Method::ALL.into_iter().enumerate() {
-            assert!(method as usize == place && counts.method(method.path()).is_some());
+            assert_eq!(method as usize, place);
+            assert!(counts.method(method.path()).is_some(), "{method:?}");
             assert_eq!(Method::at(method.path()), Some(method));
         }
         assert_eq!(Method::at("/etcdserverpb.KV/Compact"), None);

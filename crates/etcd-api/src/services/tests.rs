@@ -335,7 +335,8 @@ async fn members_are_listed_added_promoted_updated_and_removed() {
     let added =
         cluster.member_add(add("http://h2:1", true)).await.expect("the first learner").into_inner();
     let learner = added.member.expect("the new one");
-    assert!(learner.is_learner && added.members.len() == 2);
+    assert!(learner.is_learner, "{learner:?}");
+    assert_eq!(added.members.len(), 2);
     let second = cluster.member_add(add("http://h3:1", true)).await;
     assert_status(
         second,

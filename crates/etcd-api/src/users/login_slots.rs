@@ -55,6 +55,8 @@ mod tests {
         task::{Context, Poll, Waker},
     };
 
+    use assert_matches::assert_matches;
+
     use super::*;
 
     #[test]
@@ -67,10 +69,10 @@ mod tests {
             flood.iter_mut().map(|login| login.as_mut().poll(&mut context)).collect();
         assert_eq!(polled.iter().filter(|login| login.is_ready()).count(), IN_POOL);
         let excess = pin!(slots.acquire(address(1))).poll(&mut context);
-        assert!(matches!(excess, Poll::Ready(Err(Error::TooManyRequests))));
+        assert_matches!(excess, Poll::Ready(Err(Error::TooManyRequests)));
         let other =
             (2..255).map(address).find(|it| slots.lane_of(*it) != slots.lane_of(address(1)));
         let other = pin!(slots.acquire(other.expect("another lane"))).poll(&mut context);
-        assert!(matches!(other, Poll::Ready(Ok(_))));
+        assert_matches!(other, Poll::Ready(Ok(_)));
     }
 }

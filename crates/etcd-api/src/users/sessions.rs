@@ -79,6 +79,7 @@ mod tests {
             table.insert(token, Session { identity: Identity::Anonymous, expires: now + TTL }, now);
             assert!(table.get(&token.saturating_sub(9), now).is_some() || token < 2010, "{token}");
         }
-        assert!(table.sessions.len() <= 20 && table.sessions.capacity() < 100);
+        assert!(table.sessions.len() <= 20, "{} sessions", table.sessions.len());
+        assert!(table.sessions.capacity() < 100, "room for {}", table.sessions.capacity());
     }
 }

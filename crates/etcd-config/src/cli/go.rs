@@ -275,7 +275,8 @@ mod tests {
         for text in ["", "-", "_1", "1_", "1__0", "0x", "1k", "1.5", "--1", "+-1", "0x-1", " 1"] {
             assert!(number::<i64>(text).is_err(), "{text}");
         }
-        assert!(number::<u64>("-1").is_err() && number::<u64>("18446744073709551616").is_err());
+        assert_eq!(number::<u64>("-1").ok(), None);
+        assert_eq!(number::<u64>("18446744073709551616").ok(), None);
         assert_eq!(number::<u64>("18446744073709551615"), Ok(u64::MAX));
     }
 

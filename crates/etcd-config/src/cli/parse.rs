@@ -333,6 +333,8 @@ fn on_command_line(matches: &ArgMatches, id: &str) -> bool {
 mod tests {
     use std::path::Path;
 
+    use assert_matches::assert_matches;
+
     use super::*;
     use crate::WalTool;
 
@@ -363,17 +365,15 @@ mod tests {
         let flags = parsed.cli.serve;
         assert_eq!((flags.name.as_str(), flags.pre_vote, flags.snapshot_count), ("a", false, 7));
         assert_eq!(flags.data_dir, None, "an empty variable is none");
-        assert!(
-            flags.given.contains(&"name".to_owned())
-                && !flags.given.contains(&"data-dir".to_owned())
-        );
+        assert!(flags.given.contains(&"name".to_owned()), "{:?}", flags.given);
+        assert!(!flags.given.contains(&"data-dir".to_owned()), "{:?}", flags.given);
         assert_eq!(parsed.warnings, <[String; 0]>::default());
     }
 
     #[test]
     fn a_flag_and_its_variable_at_once_are_refused() {
         let error = parse("--name a", &[("ETCD_NAME", "b")]).expect_err("conflict");
-        assert!(matches!(error, CliError::Shadowed { variable } if variable == "ETCD_NAME"));
+        assert_matches!(error, CliError::Shadowed { variable } if variable == "ETCD_NAME");
     }
 
     #[test]
@@ -401,7 +401,7 @@ mod tests {
             ("-enable-log-rotation", None, "--enable-log-rotation"),
         ] {
             let error = parse(line, variable.as_slice()).expect_err(flag);
-            assert!(matches!(error, CliError::NotServed { flag: named, .. } if named == flag));
+            assert_matches!(error, CliError::NotServed { flag: named, .. } if named == flag);
         }
         let parsed = parse("--enable-v2=false --max-wals 5 --feature-gates A=true", &[]);
         let warnings = parsed.expect("harmless").warnings;

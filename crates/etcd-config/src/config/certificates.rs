@@ -366,7 +366,8 @@ mod tests {
     fn empty_values_are_none() {
         let line = "--cert-file= --key-file= --trusted-ca-file= --peer-cert-file= --cipher-suites=";
         let config = config(line).expect("as if they were left out");
-        assert!(config.client_certificates.is_none() && config.peer_certificates.is_none());
+        assert!(config.client_certificates.is_none(), "{:?}", config.client_certificates);
+        assert!(config.peer_certificates.is_none(), "{:?}", config.peer_certificates);
     }
 
     #[test]

@@ -30,14 +30,17 @@ fn defaults_are_etcds() {
     assert_eq!((config.heartbeat, config.election_ticks), (Duration::from_millis(100), 10));
     assert_eq!((config.snapshot_count, config.snapshot_catchup), (10_000, 5_000));
     assert_eq!(config.quota_bytes, Some(2 << 30));
-    assert!(config.has_default_client_url() && config.pre_vote && config.force_new.is_none());
+    assert!(config.has_default_client_url(), "{:?}", config.listen_client);
+    assert!(config.pre_vote);
+    assert!(config.force_new.is_none(), "{:?}", config.force_new);
     config.with_listed_urls().expect("alone");
 }
 
 #[test]
 fn a_star_allows_all_names() {
     assert_eq!(allow_list("db.example, 127.0.0.1,::1"), ["db.example", "127.0.0.1", "::1"]);
-    assert!(allow_list("db.example,*").is_empty() && allow_list("").is_empty());
+    assert_eq!(allow_list("db.example,*"), Vec::<String>::new());
+    assert_eq!(allow_list(""), Vec::<String>::new());
 }
 
 #[test]

@@ -102,6 +102,7 @@ mod tests {
         let slots = ConnectionSlots::new(1);
         let (first, warnings) = (slots.take().await, NO_SLOT.count());
         let (second, ()) = tokio::join!(biased; slots.take(), async { drop(first) });
-        assert!(second.is_some() && NO_SLOT.count() > warnings);
+        assert!(second.is_some());
+        assert!(NO_SLOT.count() > warnings, "still {warnings} warnings");
     }
 }

@@ -504,7 +504,8 @@ fn an_image_that_changes_but_keeps_its_length_is_refused() {
         oarlock_etcd_api::snapshot_content(store).write_to(&mut image).expect("memory");
         image
     });
-    assert!(images[0] != images[1] && images[0].len() == images[1].len());
+    assert_ne!(images[0], images[1]);
+    assert_eq!(images[0].len(), images[1].len());
     let founders = oarlock_membership::Cluster::from_initial("t", &[("a", ["http://127.0.0.1:1"])]);
     let founders = founders.expect("a valid list");
     let id = founders.members().next().expect("one").id;

@@ -27,7 +27,8 @@ fn twenty_run_side_by_side_and_leave_nothing_behind() {
             assert_eq!(client(member)?.put("k", &number.to_string())?, 2, "a store of its own");
         }
         for (number, member) in members.into_iter().enumerate() {
-            assert!(member.wait_ready(BOUND) && member.wait_ready(Duration::ZERO));
+            assert!(member.wait_ready(BOUND));
+            assert!(member.wait_ready(Duration::ZERO));
             let client = client(&member)?;
             assert_eq!(client.get("k")?.expect("written").value, number.to_string());
             let listed = &client.members()?[0];
@@ -91,9 +92,12 @@ fn a_member_without_a_majority_starts_and_is_not_ready() {
         };
         let first = start(&all[0])?;
         let (begun, wait) = (Instant::now(), Duration::from_millis(300));
-        assert!(!first.wait_ready(wait) && begun.elapsed() >= wait);
+        assert!(!first.wait_ready(wait));
+        let waited = begun.elapsed();
+        assert!(waited >= wait, "{waited:?}");
         let second = start(&all[1])?;
-        assert!(first.wait_ready(BOUND) && second.wait_ready(BOUND));
+        assert!(first.wait_ready(BOUND));
+        assert!(second.wait_ready(BOUND));
         client(&first)?.put("k", "v")?;
         assert!(client(&second)?.get("k")?.is_some());
         Ok(())

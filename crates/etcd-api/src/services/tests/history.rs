@@ -73,7 +73,8 @@ async fn hashes_tell_states_apart_and_defragmentation_has_nothing_to_do() {
     );
     let [one, other] = hashes[..] else { unreachable!("two servers") };
     assert_eq!((one.0, one.1), (other.0, one.2), "equal at revision 2; 0 is the latest");
-    assert!(one.1 != other.1 && one.3 != other.3);
+    assert_ne!(one.1, other.1);
+    assert_ne!(one.3, other.3);
 }
 
 /// History fills the quota. Then nothing may be added until somebody makes room and clears the alarm.
@@ -179,7 +180,6 @@ fn a_compaction_is_told_from_other_commands() {
     use oarlock_kv::pb::{Compaction, PutRequest, command::Op};
 
     let is_one = |op| crate::is_compaction(&oarlock_kv::command::encode(op).expect("a command"));
-    assert!(
-        is_one(Op::Compaction(Compaction::default())) && !is_one(Op::Put(PutRequest::default()))
-    );
+    assert!(is_one(Op::Compaction(Compaction::default())));
+    assert!(!is_one(Op::Put(PutRequest::default())));
 }

@@ -113,7 +113,8 @@ async fn a_hash_from_the_client_counts_only_in_a_change_without_a_password() {
     let (name, hashed_password) = ("bob".into(), hashed.clone());
     let request = AuthUserAddRequest { name, hashed_password, ..Default::default() };
     api.user_add(api.validate(&caller, request).await.expect("admitted")).await.expect("added");
-    assert!(fits("bob", "").await && !fits("bob", "hashed").await);
+    assert!(fits("bob", "").await);
+    assert!(!fits("bob", "hashed").await);
 
     for (password, hashed, fitting) in
         [("plain", &*hashed, Some("plain")), ("", &hashed, Some("hashed")), ("", "", None)]

@@ -62,7 +62,7 @@ async fn a_watch_goes_on_after_its_client_has_said_all_and_ends_with_it() {
     let mut watcher = Watcher::open(&served, true).await.expect("served");
     let created = watcher.create(WatchCreateRequest::default()).await;
     let header = created.header.expect("always");
-    assert!(created.created && !created.canceled);
+    assert!(created.created && !created.canceled, "{created:?}");
     assert_eq!(
         (header.cluster_id, header.member_id, header.revision, header.raft_term),
         (CLUSTER_ID, MEMBER_ID, 1, TERM)

@@ -68,8 +68,10 @@ listen-client-urls: http://127.0.0.1:1
     let files =
         [&tls.cert_file, &tls.peer_cert_file, &tls.peer_key_file, &tls.peer_cert_allowed_cn];
     assert_eq!(files.map(Option::as_deref), ["c", "p", "k", "a,b"].map(Some));
-    assert!(tls.client_cert_auth && tls.peer_client_cert_auth);
-    assert!(flags.data_dir.is_none() && flags.initial_cluster.is_none());
+    assert!(tls.client_cert_auth);
+    assert!(tls.peer_client_cert_auth);
+    assert_eq!(flags.data_dir, None);
+    assert_eq!(flags.initial_cluster, None);
     assert_eq!((tls.self_signed_cert_validity, flags.snapshot_catchup_entries), (1, Some(7)));
 }
 

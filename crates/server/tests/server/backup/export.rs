@@ -97,7 +97,8 @@ fn writes_above_the_stored_commit_index_are_included_and_reported() {
         assert!(printed.contains("a torn write"), "{printed}");
         let discard = (&["--uncommitted-tail=discard"][..], &[][..]);
         let (some, printed) = export_and_restore(scratch, "some", &dir, discard)?;
-        assert!(some.client()?.get("early")?.is_some() && some.client()?.get("late")?.is_none());
+        assert!(some.client()?.get("early")?.is_some());
+        assert_eq!(some.client()?.get("late")?, None);
         assert!(printed.contains(&tail) && printed.contains("are left out"), "{printed}");
         Ok(())
     });

@@ -39,7 +39,8 @@ fn a_file_with_enable_v2_starts_with_a_warning_and_v2_requests_get_the_reason() 
         let mut member = Member::new(scratch, flags)?;
         member.start()?;
         let answer = http_get(member.flags.client_port, "/v2/keys/a")?;
-        assert!(answer.status == 410 && answer.body.contains("does not serve etcd's v2 API"));
+        assert_eq!(answer.status, 410);
+        assert!(answer.body.contains("does not serve etcd's v2 API"), "{}", answer.body);
         Ok(())
     });
 }
