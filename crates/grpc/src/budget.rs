@@ -450,12 +450,14 @@ mod tests {
                 }
             })
         };
+
         tokio::time::sleep(2 * LIMITS.stall_timeout).await;
         let evicted = |connection: &ConnectionBudget| {
             let evicted = connection.evicted();
             async move { tokio::time::timeout(Duration::from_millis(1), evicted).await.ok() }
         };
         assert_eq!(evicted(&silent).await, None, "nobody waits");
+
         let waiting = tokio::spawn({
             let third = third.clone();
             async move { third.reserve(5 * KIB).await }
@@ -463,6 +465,7 @@ mod tests {
         let eviction = silent.evicted().await;
         assert_eq!(eviction.reserved_kib, 10);
         assert!(eviction.stalled_for >= LIMITS.stall_timeout);
+
         drop(unread);
         let _reservation = waiting.await.expect("no panic");
         assert_eq!(evicted(&reader).await, None);

@@ -67,7 +67,11 @@ mod tests {
 
     #[test]
     fn headers_are_not_counted_wherever_a_stream_is_cut() {
-        let stream = [&[1, 0, 0, 1, 2][..], &[7; 258], &[0; 5], &[0, 0, 0, 0, 3, 9, 9, 9]].concat();
+        let compressed = [&[1, 0, 0, 1, 2][..], &[7; 258]].concat();
+        let empty = [0; MESSAGE_HEADER];
+        let short = [0, 0, 0, 0, 3, 9, 9, 9];
+        let stream = [&compressed[..], &empty, &short].concat();
+
         for size in 1..=stream.len() {
             let mut framing = MessagePosition::default();
             let bytes: u64 = stream.chunks(size).map(|piece| framing.message_bytes(piece)).sum();

@@ -439,6 +439,7 @@ mod tests {
         let poisoned = || NodeEnd::Failed(Arc::new(poisoned()));
         let panicked = NodeError::Panicked { thread: "oarlock-node", message: String::new() };
         let displaced = LogError::Other(Box::new(WalError::Displaced { path: dir.into() }));
+
         let cases = [
             (node(&NodeError::Log(displaced)), Kind::Io),
             (log(&WalError::Locked { path: "LOCK".into(), holder: Some(1) }, dir), Kind::InUse),
@@ -465,6 +466,7 @@ mod tests {
             (end(&NodeEnd::Removed).expect_err("a failure"), Kind::NotMember),
             (end(&NodeEnd::Failed(Arc::new(panicked))).expect_err("a failure"), Kind::Internal),
         ];
+
         for (failure, kind) in cases {
             assert_eq!(failure.kind(), kind, "{}", failure.text());
         }

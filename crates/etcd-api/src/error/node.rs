@@ -153,6 +153,7 @@ mod tests {
                 "oarlock: refused by raft: last voter",
             ),
         ];
+
         for (error, code, message) in cases {
             let status = Status::from(error);
             assert_eq!((status.code(), status.message()), (code, message));

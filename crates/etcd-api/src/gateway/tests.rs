@@ -76,18 +76,21 @@ fn without_headers(answer: &mut Value) {
 #[tokio::test]
 async fn curls_calls_are_answered() {
     let served = served().await;
+
     let put = r#"{"key": "Zm9v", "value": "YmFy"}"#;
     let form = "Content-Type: application/x-www-form-urlencoded\r\n";
     let answer = request(&served, "POST", "/v3/kv/put", form, put).await.parsed();
     let header = json!({ "cluster_id": "9", "member_id": "1", "revision": "2", "raft_term": "3" });
     assert_eq!((answer.status, answer.body), (200, json!({ "header": header })));
     assert!(answer.head.contains("content-type: application/json"), "{}", answer.head);
+
     let answer = request(&served, "POST", "/v3beta/kv/range", form, r#"{"key":"Zm9v"}"#).await;
     let kv = json!({
         "key": "Zm9v", "create_revision": "2", "mod_revision": "2", "version": "1", "value": "YmFy"
     });
     let expected = json!({ "header": header, "kvs": [kv], "count": "1" });
     assert_eq!(answer.parsed().body, expected);
+
     check(
         &served,
         &[

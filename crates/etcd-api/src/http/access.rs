@@ -130,6 +130,7 @@ mod tests {
             ("https://b.example", "", None),
         ] {
             let served = served(origins, "*").await;
+
             for (method, path, status) in [
                 ("POST", "/v3/maintenance/status", 200),
                 ("GET", "/health", 200),
@@ -139,6 +140,7 @@ mod tests {
             ] {
                 let answer = request(&served, method, path, origin, "").await;
                 assert_eq!(answer.status, status, "{method} {path}");
+
                 let allowed = answer
                     .head
                     .lines()

@@ -59,10 +59,12 @@ fn the_page_has_etcds_names_and_buckets() {
     let metrics = Metrics::new(Some(100)).expect("valid names");
     metrics.fsync(Duration::from_millis(3));
     metrics.refusals().note("ada", None, &crate::error::Error::AuthFailed);
+
     let (handle, _queue) = node();
     let (node, applied, clients) = (handle.metrics(), Default::default(), ClientCounts::new(false));
     let reading = reading(&node, &applied, &clients);
     let text = metrics.text(&reading).expect("valid names");
+
     for line in [
         "etcd_server_has_leader 0",
         "etcd_server_version{server_version=\"3.5.30\"} 1",
@@ -98,6 +100,7 @@ fn the_page_has_etcds_names_and_buckets() {
     }
     assert!(!text.contains("member_id") && !text.contains("cluster_id"), "{text}");
     assert!(!text.contains("grpc_server_handling_seconds"), "only on request");
+
     let unlimited = Metrics::new(None).expect("valid names").text(&reading);
     assert!(!unlimited.expect("valid names").contains("quota_backend_bytes"));
 }
@@ -110,6 +113,7 @@ fn the_table_in_the_docs_lists_every_metric() {
     let (node, applied, clients) = (handle.metrics(), Default::default(), ClientCounts::new(true));
     let metrics = Metrics::new(Some(100)).expect("valid names");
     let page = metrics.page(&reading(&node, &applied, &clients)).expect("valid names");
+
     let row = |metric: Box<dyn Collector>| {
         let (about, kind) = (metric.desc()[0], metric.collect()[0].get_field_type());
         let labels: Vec<_> = about.variable_labels.iter().map(|it| format!("`{it}`")).collect();
@@ -119,6 +123,7 @@ fn the_table_in_the_docs_lists_every_metric() {
         format!("| `{}` | {kind} | {labels} | {} | {shared} |\n", about.fq_name, about.help)
     };
     let mut rows: Vec<_> = page.0.take().into_iter().map(row).collect();
+
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operate/metrics.md");
     let docs = std::fs::read_to_string(path).expect("the page");
     let (text, table) = docs.split_once(HEAD).expect("the table's head");
@@ -135,9 +140,11 @@ fn the_table_in_the_docs_lists_every_metric() {
         }
     }
     rows.sort();
+
     if std::env::var_os("OARLOCK_BLESS").is_some() {
         return std::fs::write(path, [text, HEAD, &rows.concat()].concat()).expect("writable");
     }
+
     let missing: Vec<_> = rows.iter().filter(|row| !table.contains(*row)).collect();
     assert!(
         table == rows.concat(),

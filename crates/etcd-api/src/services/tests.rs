@@ -99,12 +99,15 @@ impl Served {
         let data_dir = tempfile::tempdir().expect("a directory");
         let backups = Backups::new(data_dir.path().to_owned());
         let api = Api::new(fake.clone(), limits, stream_shutdown, backups, fake.user_access());
+
         let grpc = api.clone().routes();
         let http = json(grpc.clone(), api.requests.clone())
             .merge(health::routes(fake.clone(), limits.quota_bytes));
         let app = http::ClientRoutes::new(grpc, http, access).both;
+
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound");
+
         let (validator, runtime) = (Arc::clone(&api.validator), Handle::current());
         let (counts, requests) = (Arc::clone(&api.counts), api.requests.clone());
         let (queue, batch_loop) = batch::new(api, app.clone(), runtime.clone());
@@ -118,6 +121,7 @@ impl Served {
             thread: runtime.clone(),
             workers: runtime,
         };
+
         let ports =
             vec![Port { listener: ListenSocket::Tcp(listener), accepts: Accepts::PlainText }];
         let listeners = Listeners { ports, tls: None, slots: ConnectionSlots::new(u64::MAX) };
@@ -126,6 +130,7 @@ impl Served {
             .serve(&[service], &RefusalCounters::default(), &stopping, &mut tasks)
             .expect("listens");
         tasks.detach_all();
+
         tokio::spawn(revoke_when_due(fake.clone(), usize::MAX));
         let channel = Self::connect(address).await;
         Self { fake, address, channel, validator, counts, requests, stop, data_dir }
@@ -241,12 +246,14 @@ async fn errors_have_etcds_words_and_codes() {
         served.fake.fail(error);
         assert_status(served.kv().put(put("k", "v")).await, code, message);
     }
+
     // A put would be proposed again.
     assert_status(
         Err::<(), _>(Error::LeaderChanged.into()),
         Code::Unavailable,
         "etcdserver: leader changed",
     );
+
     let compacted = "etcdserver: mvcc: required revision has been compacted";
     served.kv().put(put("k", "v")).await.expect("served");
     served.kv().put(put("k", "v")).await.expect("served");
@@ -258,6 +265,7 @@ async fn errors_have_etcds_words_and_codes() {
         Code::OutOfRange,
         "etcdserver: mvcc: required revision is a future revision",
     );
+
     assert_status(
         served.kv().put(put("", "v")).await,
         Code::InvalidArgument,
@@ -326,12 +334,14 @@ async fn members_are_listed_added_promoted_updated_and_removed() {
     let mut cluster = served.cluster();
     let add =
         |url: &str, is_learner| MemberAddRequest { peer_ur_ls: vec![url.to_owned()], is_learner };
+
     for nobody_can_dial in ["h2:1", "https://h2:1"] {
         let bad = cluster.member_add(add(nobody_can_dial, true)).await;
         assert_status(bad, Code::InvalidArgument, "etcdserver: given member URLs are invalid");
     }
     let same = cluster.member_add(add("http://h1:1", true)).await;
     assert_status(same, Code::FailedPrecondition, "etcdserver: Peer URLs already exists");
+
     let added =
         cluster.member_add(add("http://h2:1", true)).await.expect("the first learner").into_inner();
     let learner = added.member.expect("the new one");
@@ -343,6 +353,7 @@ async fn members_are_listed_added_promoted_updated_and_removed() {
         Code::FailedPrecondition,
         "etcdserver: too many learner members in cluster",
     );
+
     let id = learner.id;
     served.fake.fail(Error::LearnerNotReady); // only the leader knows this
     let promote = cluster.member_promote(MemberPromoteRequest { id }).await;
@@ -352,15 +363,18 @@ async fn members_are_listed_added_promoted_updated_and_removed() {
     assert_status(unknown, Code::NotFound, "etcdserver: member not found");
     let voter = cluster.member_promote(MemberPromoteRequest { id: 1 }).await;
     assert_status(voter, Code::FailedPrecondition, "etcdserver: can only promote a learner member");
+
     let update = MemberUpdateRequest { id, peer_ur_ls: vec!["http://h2:2".into()] };
     let members = cluster.member_update(update).await.expect("a free URL").into_inner().members;
     assert!(members.iter().any(|member| member.peer_ur_ls == ["http://h2:2"] && member.is_learner));
+
     cluster.member_remove(MemberRemoveRequest { id }).await.expect("a learner");
     let again = cluster.member_remove(MemberRemoveRequest { id }).await;
     assert_status(again, Code::NotFound, "etcdserver: member not found");
     let last = cluster.member_remove(MemberRemoveRequest { id: 1 }).await;
     let not_started = "etcdserver: re-configuration failed due to not enough started members";
     assert_status(last, Code::FailedPrecondition, not_started);
+
     served.fake.fail(Error::NoLeader);
     let list = cluster.member_list(MemberListRequest { linearizable: true }).await;
     assert_status(list, Code::Unavailable, "etcdserver: no leader");

@@ -137,6 +137,16 @@ mod tests {
     const SERVFAIL: u8 = 2;
     const NXDOMAIN: u8 = 3;
 
+    /// The size of a message's header, in bytes.
+    const HEADER: usize = 12;
+    /// The size of the type and the class that follow a question's name, in bytes.
+    const TYPE_AND_CLASS: usize = 4;
+    /// The flags of a response to a query that asked for recursion.
+    const RESPONSE: u8 = 0x81;
+    /// The start of a record: a pointer to the question's name, the type SRV, the class IN, and a TTL of 60 s.
+    const SRV_RECORD: [u8; 10] = [0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 60];
+    const PRIORITY_AND_WEIGHT: &[u8] = &[0; 4];
+
     fn encoded(name: &str) -> Vec<u8> {
         let labels = name.split('.').chain([""]);
         labels.flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes())).collect()
@@ -147,16 +157,19 @@ mod tests {
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a port");
         socket.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout");
         let address = socket.local_addr().expect("bound");
+
         thread::spawn(move || {
             let mut query = [0; 512];
             while let Ok((_, client)) = socket.recv_from(&mut query) {
-                let name = query[12..].split_inclusive(|byte| *byte == 0).next().expect("a name");
+                let name =
+                    query[HEADER..].split_inclusive(|byte| *byte == 0).next().expect("a name");
                 let known = zone.iter().find(|(known, _)| encoded(known) == name);
                 let answer = known.map_or(Err(NXDOMAIN), |(_, answer)| *answer);
                 let (code, targets) = (answer.err().unwrap_or(0), answer.unwrap_or_default());
-                let mut reply = query[..12 + name.len() + 4].to_vec();
-                reply[2..12].copy_from_slice(&[
-                    0x81,
+
+                let mut reply = query[..HEADER + name.len() + TYPE_AND_CLASS].to_vec();
+                reply[2..HEADER].copy_from_slice(&[
+                    RESPONSE,
                     code,
                     0,
                     1,
@@ -168,8 +181,9 @@ mod tests {
                     0,
                 ]);
                 for (host, port) in targets {
-                    let data = [&[0; 4][..], &port.to_be_bytes(), &encoded(host)].concat();
-                    reply.extend([0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 60, 0, data.len() as u8]);
+                    let data = [PRIORITY_AND_WEIGHT, &port.to_be_bytes(), &encoded(host)].concat();
+                    reply.extend(SRV_RECORD);
+                    reply.extend([0, data.len() as u8]);
                     reply.extend(data);
                 }
                 socket.send_to(&reply, client).expect("sent");

@@ -104,6 +104,7 @@ fn what_cannot_work_is_refused_by_name() {
         ("--listen-metrics-urls https://127.0.0.1:1", "must be provided for https://127.0.0.1:1"),
         ("--cors https://a.example,b.example", "--cors: \"b.example\" is not an origin"),
     ];
+
     for (line, text) in cases {
         let failure = config(line).expect_err(line);
         assert_eq!(failure.kind, ErrorKind::Invalid, "{line}");

@@ -282,6 +282,16 @@ mod tests {
 
     use super::*;
 
+    const END_HEADERS: u8 = 0x4;
+
+    // Fields of HPACK's static table (RFC 7541, appendix A).
+    const EMPTY_AUTHORITY: u8 = 0x81;
+    const METHOD_POST: u8 = 0x83;
+    const PATH_ROOT: u8 = 0x84;
+    const SCHEME_HTTP: u8 = 0x86;
+    /// The name `:authority`. The length and the bytes of its value follow.
+    const AUTHORITY_IS: u8 = 0x41;
+
     fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
         let mut frame =
             vec![0, (payload.len() >> 8) as u8, payload.len() as u8, kind, flags, 0, 0, 0, 1];
@@ -291,8 +301,9 @@ mod tests {
 
     /// `:method POST`, an authority, and a header as text.
     fn headers(authority: &[u8], huffman: bool) -> Vec<u8> {
-        let mut block =
-            vec![0x3f, 0xe1, 0x1f, 0x83, 0x41, authority.len() as u8 | u8::from(huffman) << 7];
+        const TABLE_SIZE_4096: [u8; 3] = [0x3f, 0xe1, 0x1f];
+        let mut block = TABLE_SIZE_4096.to_vec();
+        block.extend([METHOD_POST, AUTHORITY_IS, authority.len() as u8 | u8::from(huffman) << 7]);
         block.extend_from_slice(authority);
         block.extend_from_slice(b"\x40\x02te\x08trailers");
         block
@@ -300,13 +311,14 @@ mod tests {
 
     fn stream(authority: &[u8], huffman: bool) -> Vec<u8> {
         let block = headers(authority, huffman);
-        let padded = [&[2, 0, 0, 0, 0, 9][..], &block, &[0, 0]].concat();
+        const PAD_LENGTH_AND_PRIORITY: &[u8] = &[2, 0, 0, 0, 0, 9];
+        let padded = [PAD_LENGTH_AND_PRIORITY, &block, &[0, 0]].concat();
         [
             PREFACE,
-            &frame(4, 0, b"012345"),
-            &frame(HEADERS, 4, &block),
-            &frame(0, 1, b"http://data"),
-            &frame(1, 0x2c, &padded),
+            &frame(SETTINGS, 0, b"012345"),
+            &frame(HEADERS, END_HEADERS, &block),
+            &frame(DATA, END_STREAM, b"http://data"),
+            &frame(HEADERS, END_HEADERS | PADDED | PRIORITY, &padded),
         ]
         .concat()
     }
@@ -325,6 +337,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_invalid_authority_is_replaced_wherever_reads_end() {
+        // `https://www.example.com` and `www.example.com` in HPACK's Huffman code.
         const URL: &[u8] = b"\x9d\x29\xad\x17\x18\x63\xc7\x8f\x0b\x97\xc8\xe9\xae\x82\xae\x43\xd3";
         const NAME: &[u8] = b"\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
         for (given, huffman, is_valid) in [
@@ -346,9 +359,16 @@ mod tests {
 
     #[tokio::test]
     async fn empty_authorities_and_empty_data_are_left_out() {
-        let given = [frame(HEADERS, 4, b"\x83\x81\x86"), frame(DATA, 0, b""), frame(DATA, 1, b"")];
-        let expected =
-            [frame(HEADERS, 4, b"\x83\x86"), frame(IGNORED, 0, b""), frame(DATA, 1, b"")];
+        let given = [
+            frame(HEADERS, END_HEADERS, &[METHOD_POST, EMPTY_AUTHORITY, SCHEME_HTTP]),
+            frame(DATA, 0, b""),
+            frame(DATA, END_STREAM, b""),
+        ];
+        let expected = [
+            frame(HEADERS, END_HEADERS, &[METHOD_POST, SCHEME_HTTP]),
+            frame(IGNORED, 0, b""),
+            frame(DATA, END_STREAM, b""),
+        ];
         let [given, expected] = [given, expected].map(|it| [PREFACE, &it.concat()].concat());
         assert_eq!(read(given, 1000).await, expected);
     }
@@ -357,15 +377,20 @@ mod tests {
     async fn a_client_may_use_the_window_before_it_acknowledges_it() {
         const WINDOW: u32 = 1 << 20;
         let settings = [0, 0, 0, SETTINGS, 0, 0, 0, 0, 0];
-        let request = [frame(HEADERS, 4, b"\x83\x86\x84"), frame(DATA, 0, &[0; 16_000]).repeat(5)];
+        let request = [
+            frame(HEADERS, END_HEADERS, &[METHOD_POST, SCHEME_HTTP, PATH_ROOT]),
+            frame(DATA, 0, &[0; 16_000]).repeat(5),
+        ];
         let ends = [&SETTINGS_ACK[..], &frame(DATA, END_STREAM, b"")].concat();
         let (mut client, server) = tokio::io::duplex(WINDOW as usize);
         client.write_all(&[PREFACE, &settings].concat()).await.expect("there is room");
+
         let mut server = FrameFilter::new(server);
         assert!(server.speaks_http2().await.expect("no error"));
         let mut builder = h2::server::Builder::new();
         builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
         let mut server = builder.handshake::<_, bytes::Bytes>(server).await.expect("HTTP/2");
+
         let _client = tokio::spawn(async move {
             const WINDOW_UPDATE: [u8; 4] = [0, 0, 4, 8];
             let mut received = Vec::new();
@@ -375,6 +400,7 @@ mod tests {
             client.write_all(&[request.concat(), ends].concat()).await.expect("there is room");
             client
         });
+
         let (request, _respond) = server.accept().await.expect("a request").expect("no error");
         tokio::spawn(async move { server.accept().await.map(drop) });
         let (mut body, mut len) = (request.into_body(), 0);
@@ -391,8 +417,8 @@ mod tests {
             b"POST http:// HTTP/1.1\r\n\r\n".to_vec(),
             b"P".to_vec(),
             Vec::new(),
-            [PREFACE, &frame(HEADERS, 0, &[0x41, 0xff, 0xff, 0xff, 0xff, 1])].concat(),
-            [PREFACE, &frame(HEADERS, 0, &[0x41, 60, b'h'])].concat(),
+            [PREFACE, &frame(HEADERS, 0, &[AUTHORITY_IS, 0xff, 0xff, 0xff, 0xff, 1])].concat(),
+            [PREFACE, &frame(HEADERS, 0, &[AUTHORITY_IS, 60, b'h'])].concat(),
             cut[..PREFACE.len() + 30].to_vec(),
         ] {
             for chunk in [1, 1000] {

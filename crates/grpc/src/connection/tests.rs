@@ -24,6 +24,7 @@ use crate::{
 const BOUND: Duration = Duration::from_secs(20);
 /// The size of an answer to `/large`, in bytes.
 const LARGE: usize = 1 << 20;
+const PREFACE_AND_EMPTY_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// The number of answers that are being built or sent.
 static BUILT: AtomicUsize = AtomicUsize::new(0);
@@ -91,11 +92,13 @@ fn served_with(
         .route("/unread", get(async |_unread: Body| std::future::pending::<()>().await))
         .route("/late", get(late))
         .route("/large", get(large));
+
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("bound");
     let listener = Source::new(&ListenSocket::Tcp(listener)).expect("listens");
     let listener =
         PlainListener::new(listener, std::sync::Arc::new(ConnectionSlots::new(100).into()));
+
     let (stop, stopping) = watch::channel(false);
     tokio::spawn(async move {
         let service = Service::<NoCalls> {
@@ -174,9 +177,12 @@ fn small_frames_that_no_worker_has_taken_yet_keep_the_connection() {
     const HEADERS: u8 = 1;
     const SETTINGS: u8 = 4;
     const PING: u8 = 6;
+    const ACK: u8 = 1;
+    const END_HEADERS: u8 = 4;
     let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
         [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream], payload].concat()
     };
+
     let [own, workers] =
         [(); 2].map(|()| Builder::new_current_thread().enable_all().build().expect("a runtime"));
     let exchange = async {
@@ -185,10 +191,11 @@ fn small_frames_that_no_worker_has_taken_yet_keep_the_connection() {
         let preface = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, &[])];
         // The second part acknowledges the server's windows, and is `POST /` (RFC 7541, appendix A).
         let request = [
-            frame(SETTINGS, 1, 0, &[]),
-            frame(HEADERS, 4, 1, &[0x83, 0x86, 0x84]),
+            frame(SETTINGS, ACK, 0, &[]),
+            frame(HEADERS, END_HEADERS, 1, &[0x83, 0x86, 0x84]),
             frame(DATA, 0, 1, &[0; 15]).repeat(25_000),
         ];
+
         for part in [preface.concat(), request.concat()] {
             socket.write_all(&[part, frame(PING, 0, 0, &[0; 8])].concat()).await?;
             let mut head = [0; 9];
@@ -199,6 +206,7 @@ fn small_frames_that_no_worker_has_taken_yet_keep_the_connection() {
         }
         std::io::Result::Ok(())
     };
+
     own.block_on(bounded("a ping", exchange)).expect("the connection lives");
 }
 
@@ -248,10 +256,7 @@ async fn a_server_that_sheds_keeps_only_the_clients_that_have_no_choice() {
     };
     let hears_server = async || {
         let mut socket = TcpStream::connect(address).await.expect("listens");
-        socket
-            .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
-            .await
-            .expect("sent");
+        socket.write_all(PREFACE_AND_EMPTY_SETTINGS).await.expect("sent");
         bounded("a byte, or the end", socket.read_u8()).await.is_ok()
     };
     let earlier = connect(address).await;

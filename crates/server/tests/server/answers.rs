@@ -132,16 +132,19 @@ fn members_that_nobody_asked_build_no_answers() {
     scenario("answers of a write", |scratch| {
         let mut cluster = Cluster::start(scratch, 3)?;
         let client = cluster.members[0].impatient_client(Duration::from_secs(300))?; // 36 MB, unoptimized
+
         let op = |request| RequestOp { request: Some(request) };
         let put = |key: String, bytes| {
             let value = vec![7; bytes].into();
             op(Op::RequestPut(PutRequest { key: key.into(), value, ..Default::default() }))
         };
         let txn = |success| TxnRequest { success, ..Default::default() }.encode_to_vec();
+
         for round in 0..30 {
             let puts = (0..100).map(|key| put(format!("{round:02}/{key:02}"), 200)).collect();
             client.send("/etcdserverpb.KV/Txn", txn(puts))?;
         }
+
         let everything =
             RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         let mut ops = vec![op(Op::RequestRange(everything)); 60];
@@ -149,8 +152,10 @@ fn members_that_nobody_asked_build_no_answers() {
         let processes = cluster.members.iter_mut().map(|member| Ok(member.process()?.id()));
         let processes = processes.collect::<Outcome<Vec<u32>>>()?;
         let before = processes.iter().map(|id| resident(*id)).collect::<Outcome<Vec<_>>>()?;
+
         let answer = client.send("/etcdserverpb.KV/Txn", txn(ops))?.len() >> 20;
         assert!(answer > 30, "{answer} MiB");
+
         for other in [1, 2] {
             let applied = || cluster.client(other).ok()?.get_serializable("last").ok()?;
             eventually("the write everywhere", Duration::from_secs(20), applied)?;

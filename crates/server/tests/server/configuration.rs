@@ -49,6 +49,7 @@ fn check_config_names_the_source_of_each_setting_and_writes_nothing() {
             "name: m1\nlog-outputs: [m1.log]\npeer-transport-security: {auto-tls: yes}\nmax-wal: 5";
         fs::write(dir.join("etcd.yml"), text)?;
         fs::write(dir.join("sesame"), "a secret of thirty-two bytes, or more")?;
+
         let check = |line: &str, variable, value| -> Outcome<String> {
             let mut command = oarlock(dir, &format!("check-config {line}"));
             let (code, out, log) = run(command.env(variable, value))?;
@@ -59,6 +60,7 @@ fn check_config_names_the_source_of_each_setting_and_writes_nothing() {
             "--auth-token jwt,sign-method=HS256,priv-key=sesame --discovery-password sesame";
         let printed = check("--name m2", "ETCD_CONFIG_FILE", "etcd.yml")?
             + &check(tokens, "ETCD_NAME", "m3")?;
+
         for expected in [
             "--name=m1 # etcd.yml, line 1",
             "--data-dir=m1.oarlock # default",
@@ -86,6 +88,7 @@ fn check_config_refuses_what_a_start_would() {
             "client-transport-security:\n  cert-file: server.pem\n  key-file: peer.key",
         )?;
         fs::create_dir_all(dir.join("default.oarlock/member"))?; // a mount point is no data
+
         for (line, expected) in [
             ("--config-file a.yml", "key-file is in a.yml, line 3"),
             ("--config-file b.yml", "cannot read the configuration file b.yml"),

@@ -124,11 +124,13 @@ fn large_and_nested_requests_neither_end_a_member_nor_stop_a_bystander() {
     scenario("costs", |scratch| {
         let seed = oarlock_tests::seeds::first().unwrap_or(1);
         let requests = if std::env::var_os("OARLOCK_LONG").is_some() { 200 } else { 12 };
+
         let mut member = Member::new(scratch, Flags::new(scratch.path(), "m1")?)?;
         member.start()?;
         let (process, port) = (member.process()?.id(), member.flags.client_port);
         let cap = Rlimit { current: Some(CAP), maximum: Some(CAP) };
         prlimit(Pid::from_raw(process.cast_signed()), Resource::Data, cap)?;
+
         let client = member.client()?;
         for key in 0..LARGE_KEYS {
             send(&client, vec![put(format!("large/{key}"), 1_000_000)])?;
@@ -136,6 +138,7 @@ fn large_and_nested_requests_neither_end_a_member_nor_stop_a_bystander() {
         for part in 0..20 {
             send(&client, (0..100).map(|key| put(format!("s/{part}/{key}"), 10)).collect())?;
         }
+
         let (before, is_over) = (mib(process, "RssAnon:")?, AtomicBool::new(false));
         let (delay, peak) = thread::scope(|scope| {
             let bystander = scope.spawn(|| {
@@ -149,10 +152,12 @@ fn large_and_nested_requests_neither_end_a_member_nor_stop_a_bystander() {
                 }
                 Outcome::Ok((delay, peak))
             });
+
             let load = load(port, &client, requests, &mut Rng::with_seed(seed));
             is_over.store(true, Ordering::Relaxed);
             load.and(bystander.join().expect("no panic"))
         })?;
+
         assert!(peak <= before + MAX_GROWTH_MIB, "K8, seed {seed}: from {before} to {peak} MiB");
         assert!(delay < MAX_DELAY, "K8, seed {seed}: a put waited for {delay:?}");
         Ok(())

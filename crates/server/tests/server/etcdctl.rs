@@ -105,9 +105,11 @@ fn etcdctl_reads_and_writes_keys() {
     let Some(program) = require("etcdctl") else { return };
     scenario("etcdctl keys", |scratch| {
         let (_member, ctl) = one(scratch, program)?;
+
         ctl.prints(&["put", "foo", "bar"], "OK\n");
         ctl.prints(&["get", "foo"], "foo\nbar\n");
         ctl.prints(&["put", "--prev-kv", "foo", "baz"], "OK\nfoo\nbar\n");
+
         for (key, value) in [("foo1", "1"), ("foo2", "2"), ("goo", "3")] {
             ctl.prints(&["put", key, value], "OK\n");
         }
@@ -121,6 +123,7 @@ fn etcdctl_reads_and_writes_keys() {
         ctl.prints(&["get", "--prefix", "--print-value-only", "--consistency=s", "goo"], "3\n");
         let json = ctl.run(&["get", "foo", "-w", "json"])?;
         assert!(json.contains(r#""create_revision":2,"mod_revision":3,"version":2"#), "{json}");
+
         ctl.fails(
             &["get", "foo", "--rev=99"],
             "etcdserver: mvcc: required revision is a future revision",
@@ -128,6 +131,7 @@ fn etcdctl_reads_and_writes_keys() {
         ctl.fails(&["put", "--ignore-value", "none"], "etcdserver: key not found");
         ctl.fails(&["put", "--lease=1", "k", "v"], "etcdserver: requested lease not found");
         ctl.fails(&["put", "", "v"], "etcdserver: key is not provided");
+
         ctl.prints(&["del", "--prev-kv", "foo"], "1\nfoo\nbaz\n");
         ctl.prints(&["del", "--prefix", "foo"], "2\n");
         ctl.prints(&["get", "foo"], "");

@@ -164,6 +164,7 @@ fn every_member_counts_applied_operations_and_times_its_peers() {
         let cluster = Cluster::start_with(scratch, 3, EXTENSIVE)?;
         cluster.members.iter().try_for_each(await_level)?;
         let client = Client::of(&cluster.members[0])?;
+
         let put = |key| json!({"request_put": {"key": key}});
         let delete = json!({"request_delete_range": {"key": "a"}});
         client.must("Put", json!({"key": "a"}))?;
@@ -171,6 +172,7 @@ fn every_member_counts_applied_operations_and_times_its_peers() {
         client.must("Txn", json!({"success": [put("b"), nested], "failure": [put("d")]}))?;
         client.must("DeleteRange", json!({"key": "b"}))?;
         client.must("Compact", json!({"revision": 3}))?;
+
         let docs = include_str!("../../../../docs/operate/metrics.md");
         for member in &cluster.members {
             let page = eventually("the compaction, and two round trips", BOUND, || {
@@ -180,6 +182,7 @@ fn every_member_counts_applied_operations_and_times_its_peers() {
                     && page.sum("etcd_debugging_mvcc_compact_revision", &[]) == 3.0;
                 is_complete.then_some(page)
             })?;
+
             for (name, expected) in [
                 ("etcd_mvcc_put_total", 3.0),
                 ("etcd_mvcc_delete_total", 2.0),
@@ -191,6 +194,7 @@ fn every_member_counts_applied_operations_and_times_its_peers() {
             ] {
                 assert_eq!(page.sum(name, &[]), expected, "{name}");
             }
+
             for (name, kind) in page.types() {
                 let is_twin =
                     name.starts_with("etcd_network_snapshot_") && !name.contains("inflights");
@@ -198,11 +202,13 @@ fn every_member_counts_applied_operations_and_times_its_peers() {
                 let kind = if is_twin { "counter" } else { kind };
                 assert!(docs.contains(&format!("| `{name}` | {kind} |")), "the docs lack {name}");
             }
+
             assert_eq!(http_get(member.flags.client_port, "/health")?.status, 200);
             http_get(member.flags.client_port, "/livez")?;
             let successes = page.sum("etcd_server_health_success", &[]);
             assert_eq!(member.metric("etcd_server_health_success")?, successes + 1.0);
         }
+
         let rules = include_str!("../../../../docs/deploy/prometheus-rules.yml");
         let words = rules.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
         let prefixes = ["etcd_", "grpc_server_", "oarlock_", "process_"];

@@ -157,6 +157,9 @@ fn with_ports_for_http_each_port_serves_one_protocol() {
 
 #[test]
 fn clients_are_told_the_limit_of_streams() {
+    const PREFACE_AND_EMPTY_SETTINGS: &[u8] =
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
     for (flag, limit) in [("7", 7_u32), ("0", 10_000), ("4294967295", 10_000)] {
         scenario("streams", |scratch| {
             let mut flags = Flags::new(scratch.path(), "m1")?;
@@ -164,7 +167,7 @@ fn clients_are_told_the_limit_of_streams() {
             let mut member = Member::new(scratch, flags)?;
             member.start()?;
             let mut socket = TcpStream::connect(("127.0.0.1", member.flags.client_port))?;
-            socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")?;
+            socket.write_all(PREFACE_AND_EMPTY_SETTINGS)?;
             let mut head = [0; 9];
             socket.read_exact(&mut head)?;
             let mut settings = vec![0; head[2].into()];

@@ -145,6 +145,7 @@ fn the_log_can_be_looked_at_while_it_is_served() {
     scenario("dump", |scratch| {
         let member = one(scratch, &[])?;
         member.client()?.put("greeting", "hello")?;
+
         let dump = Command::new(env!("CARGO_BIN_EXE_oarlock"))
             .args(["wal", "dump", "--data-dir"])
             .arg(&member.flags.data_dir)
@@ -158,6 +159,7 @@ fn the_log_can_be_looked_at_while_it_is_served() {
         ] {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }
+
         let mut unread = Command::new(env!("CARGO_BIN_EXE_oarlock"))
             .args(["wal", "dump"])
             .arg(&member.flags.data_dir)
@@ -165,6 +167,7 @@ fn the_log_can_be_looked_at_while_it_is_served() {
             .spawn()?;
         drop(unread.stdout.take());
         assert!(unread.wait()?.success(), "a reader that went away is no failure");
+
         let log = member.flags.data_dir.join("member/wal");
         for place in [&member.flags.data_dir, &log] {
             let verify = Command::new(env!("CARGO_BIN_EXE_oarlock"))
@@ -174,6 +177,7 @@ fn the_log_can_be_looked_at_while_it_is_served() {
             let text = String::from_utf8_lossy(&verify.stdout);
             assert!(verify.status.success() && text.contains("ok"), "{}: {text}", place.display());
         }
+
         member.client()?.put("greeting", "again")?;
         Ok(())
     });
@@ -190,6 +194,7 @@ fn members_join_are_promoted_and_leave() {
             let known = cluster.members.iter().map(|member| member.flags.as_initial());
             known.chain([added.as_initial()]).collect::<Vec<_>>().join(",")
         };
+
         for (name, is_learner) in [("m2", false), ("m3", true)] {
             let mut flags = Flags::new(scratch.path(), name)?;
             flags.token = cluster.members[0].flags.token.clone();
@@ -198,6 +203,7 @@ fn members_join_are_promoted_and_leave() {
             eventually("the change is taken", BOUND, || {
                 cluster.client(0).ok()?.member_add(&flags.peer_url(), is_learner).ok()
             })?;
+
             let mut member = Member::new(scratch, flags)?;
             member.spawn()?;
             if is_learner {
@@ -215,6 +221,7 @@ fn members_join_are_promoted_and_leave() {
             }
             cluster.members.push(member);
         }
+
         let learner = cluster.client(2)?.status()?.id;
         let follower = usize::from(cluster.leader(BOUND)? == 0);
         eventually("the learner is promoted by a follower", BOUND, || {
@@ -222,6 +229,7 @@ fn members_join_are_promoted_and_leave() {
         })?;
         cluster.members[2].wait_healthy(BOUND)?;
         assert_eq!(cluster.client(2)?.get("before")?.expect("replicated").value, "v");
+
         eventually("the member is removed", BOUND, || {
             cluster.client(0).ok()?.member_remove(learner).ok()
         })?;

@@ -224,6 +224,7 @@ fn certificates_are_replaced_while_clients_connect() {
         old.put("k", "before")?;
         let https = files.client(None)?;
         let is_served = || served.ask(&https, "GET /version", "").is_ok();
+
         for round in 0..3 {
             let next = files.issue("next", &local())?;
             // As some tools do it: one file after the other, and not at once.
@@ -232,6 +233,7 @@ fn certificates_are_replaced_while_clients_connect() {
             while half.elapsed() < Duration::from_millis(1500) {
                 assert!(is_served(), "round {round}, with the new key and the old certificate");
             }
+
             fs::copy(&next.cert, &own.cert)?;
             eventually("the new certificate", BOUND, || {
                 assert!(is_served(), "round {round}, while the certificate changes");
@@ -240,6 +242,7 @@ fn certificates_are_replaced_while_clients_connect() {
                     .then_some(())
             })?;
         }
+
         assert!(served.member.log_text().contains("new connections still use the earlier"));
         old.put("k", "after")?;
         Ok(())

@@ -253,8 +253,10 @@ fn a_torn_end_has_a_code_of_its_own() {
         let mut bytes = std::fs::read(&segment)?;
         bytes[end.offset() as usize + 8] = 1;
         std::fs::write(&segment, &bytes)?;
+
         let (code, text) = output(&["verify"], &dir)?;
         assert!(code == Some(0) && text.contains("is being written"), "{code:?} {text}");
+
         // A copy of the files, as after a crash, because dropping a log closes it.
         let crashed = scratch.path().join("crashed");
         std::fs::create_dir(&crashed)?;
@@ -264,10 +266,12 @@ fn a_torn_end_has_a_code_of_its_own() {
         }
         drop(log);
         let dir = crashed;
+
         let (code, text) = output(&["verify"], &dir)?;
         assert!(code == Some(1) && text.contains("torn at"), "{code:?} {text}");
         let (code, text) = output(&["repair", "--apply"], &dir)?;
         assert!(code == Some(0) && text.contains("nothing to repair"), "{code:?} {text}");
+
         Options::new().open(&dir)?.close()?;
         let (code, text) = output(&["verify"], &dir)?;
         assert_eq!(code, Some(0), "{text}");

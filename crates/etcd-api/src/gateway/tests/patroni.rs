@@ -35,6 +35,7 @@ async fn a_leader_takes_its_key_holds_it_and_gives_it_back() {
     let served = served().await;
     let grant = format!(r#"{{"ID":"{LEASE}","TTL":"30"}}"#);
     check(&served, &[("lease/grant", &grant, &grant)]).await;
+
     let key = r#""key":"</service/pg/leader>""#;
     let put =
         |name: &str| format!(r#"{{"request_put":{{{key},"value":"<{name}>","lease":"{LEASE}"}}}}"#);
@@ -52,6 +53,7 @@ async fn a_leader_takes_its_key_holds_it_and_gives_it_back() {
         r#"{{"kvs":[{{{key},"create_revision":"2","mod_revision":"3","version":"2","value":"<a>","lease":"{LEASE}"}}],
         "count":"1"}}"#
     );
+
     check(&served, &[
         ("kv/txn", &take("a"),
             r#"{"responses":[{"response_txn":{"succeeded":true,"responses":[{"response_put":{}}]}}]}"#),

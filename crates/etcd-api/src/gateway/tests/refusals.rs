@@ -17,6 +17,7 @@ async fn broken_requests_are_refused_with_a_reason() {
     let served = served().await;
     let deep = format!("{}{}", r#"{"success":[{"request_txn":"#.repeat(60), "}]}".repeat(60));
     let nothing = "[".repeat(100_000);
+
     for (path, body, reason) in [
         ("kv/put", "{", "EOF while parsing"),
         ("kv/put", "nonsense", "expected ident"),
@@ -68,6 +69,7 @@ async fn broken_requests_are_refused_with_a_reason() {
         assert!(message.contains(reason), "{body:.80}: {message}");
         assert_eq!(refused.body["error"], refused.body["message"], "older clients read that one");
     }
+
     assert_eq!(served.fake.proposals(), 0);
 }
 
@@ -122,10 +124,12 @@ async fn methods_that_are_not_served_say_so_as_in_grpc() {
 #[tokio::test]
 async fn large_requests_are_refused() {
     let served = served().await;
+
     let value = "A".repeat(1600);
     let body = format!(r#"{{"key":"YQ==","value":"{value}"}}"#);
     let large = post(&served, "kv/put", &body).await.parsed();
     assert_eq!(large.body["message"], "etcdserver: request is too large", "the limit of gRPC");
+
     // JSON may take twice the size of the largest message.
     let limit = 2 * LIMITS.max_message_bytes();
     let value = "A".repeat(700 << 10);
@@ -143,6 +147,7 @@ async fn large_requests_are_refused() {
             limit / 2
         )
     );
+
     for bytes in [limit + 1, 20 << 20] {
         let huge = post(&served, "kv/put", &" ".repeat(bytes)).await.parsed();
         assert_eq!(

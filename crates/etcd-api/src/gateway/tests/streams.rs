@@ -32,8 +32,10 @@ async fn a_watch_goes_on_after_its_request_until_the_client_is_gone() {
     let served = served().await;
     let before = served.fake.owners();
     put(&served, "a/leader", "one").await;
+
     let mut lines = watch(&served, r#","start_revision":"2","filters":[]"#).await;
     assert_eq!(result(lines.next().await), json!({ "created": true }));
+
     let event = |revision: &str, version: &str, value: &str| {
         let kv = format!(
             r#"{{"key":"<a/leader>","create_revision":"2","mod_revision":"{revision}",
@@ -45,6 +47,7 @@ async fn a_watch_goes_on_after_its_request_until_the_client_is_gone() {
     assert_eq!(result(lines.next().await), event("2", "1", "one"));
     put(&served, "a/leader", "two").await;
     assert_eq!(result(lines.next().await), event("3", "2", "two"));
+
     assert_eq!(
         post(&served, "kv/deleterange", &in_base64(r#"{"key":"<a/leader>"}"#)).await.status,
         200
@@ -55,6 +58,7 @@ async fn a_watch_goes_on_after_its_request_until_the_client_is_gone() {
         result(lines.next().await),
         json!({ "events": [{ "type": "DELETE", "kv": deleted }] })
     );
+
     assert!(served.fake.owners() > before);
     drop(lines);
     let gone = async {

@@ -35,6 +35,7 @@ impl History {
         if latest > self.revision + 1 && !is_first {
             return Err(format!("revision {latest} comes after {}", self.revision));
         }
+
         let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         let kvs = store.range(&all).map_err(|refusal| refusal.to_string())?.kvs;
         let keys = kvs.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
@@ -44,6 +45,7 @@ impl History {
             self.first = latest + 1;
             return Ok(());
         }
+
         let put = |kv: &KeyValue| Event {
             r#type: EventType::Put.into(),
             prev_kv: before.get(&kv.key).cloned(),
@@ -54,6 +56,7 @@ impl History {
             prev_kv: Some(kv.clone()),
             kv: Some(KeyValue { key: kv.key.clone(), mod_revision: latest, ..Default::default() }),
         };
+
         let written = self.keys.values().filter(|kv| kv.mod_revision == latest).map(put);
         let gone = before.values().filter(|kv| !self.keys.contains_key(&kv.key)).map(delete);
         let mut events: Vec<Event> = written.chain(gone).collect();

@@ -183,6 +183,7 @@ impl Locks {
         let guarded = store.range(&guarded).map_err(|error| error.to_string())?;
         let guarded =
             guarded.kvs.first().and_then(|kv| str::from_utf8(&kv.value).ok()?.parse().ok());
+
         let (start, applied) = (on.start, applied(on));
         let next = Seen { start, applied, leases, guarded: guarded.unwrap_or_default() };
         let seen = self.seen.entry(on.id).or_default();
@@ -190,6 +191,7 @@ impl Locks {
         if before.start != on.start {
             return Ok(()); // it may have lost what it had not written
         }
+
         // A member that lags may only now see the end of an earlier lease with this id.
         let is_alive = |lease: &i64| {
             self.clients.iter().any(|client| {
@@ -201,6 +203,7 @@ impl Locks {
                 "lease {lease} has ended, and its client knows it to be alive (T1)"
             ));
         }
+
         if before.guarded > seen.guarded {
             let (later, former) = (before.guarded, seen.guarded);
             return Err(format!(
@@ -249,6 +252,7 @@ impl Locks {
             now + Duration::from_millis(rng.u64(..latest))
         };
         let (first, second) = (arrival(), arrival());
+
         match self.rng.u8(..16) {
             0 => {
                 self.questions.push(SentQuestion {
@@ -321,6 +325,7 @@ impl Services<KvMachine> for Locks {
                     _ if is_end => count(&self.counts.overruled),
                     _ => {}
                 }
+
                 let applied = match response {
                     Response::Applied(applied) => applied.map_err(Error::from),
                     Response::Refused => Err(Error::LeaderChanged),
@@ -330,6 +335,7 @@ impl Services<KvMachine> for Locks {
             }
             _ => {}
         }
+
         self.run(on, at)
     }
 }

@@ -152,6 +152,7 @@ impl Watcher {
         let Some(connection) = &mut self.connection else { return Ok(false) };
         let Some(response) = connection.stream.next(now) else { return Ok(false) };
         let WatchResponse { header, events, compact_revision, fragment, .. } = response;
+
         if compact_revision > 0 {
             if compact_revision <= self.next {
                 return Err(format!(
@@ -177,6 +178,7 @@ impl Watcher {
                 self.next = self.next.max(last.unwrap_or(reached) + 1);
             }
         }
+
         Ok(true)
     }
 
@@ -194,6 +196,7 @@ impl Watcher {
         if let Some(again) = events.iter().map(revision).find(|revision| *revision < self.next) {
             return Err(format!("a watch from {} gets a change of {again} (E2)", self.next));
         }
+
         let mut got = events.iter();
         for wanted in history.wanted(&self.request, self.next..=reached) {
             let Some(event) = got.next() else {
@@ -209,6 +212,7 @@ impl Watcher {
                 return Err(format!("a change is shown with what it did not replace\n{event:?}"));
             }
         }
+
         match got.next() {
             Some(event) => Err(format!("a watch gets a change twice (E2)\n{event:?}")),
             None => Ok(()),

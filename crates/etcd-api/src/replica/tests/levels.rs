@@ -25,6 +25,7 @@ fn image(machine: &mut KvMachine) -> Vec<u8> {
 fn members_agree_whether_they_rose_with_the_log_or_with_a_snapshot() {
     let mut first = KvMachine::default();
     let mut others = Vec::new();
+
     for index in 1..=60 {
         if index % 12 == 0 {
             let level = u32::from(index > 30);
@@ -34,12 +35,14 @@ fn members_agree_whether_they_rose_with_the_log_or_with_a_snapshot() {
             other.restore(at, &mut &image(&mut first)[..]).expect("whole");
             others.push(other);
         }
+
         if index == 30 {
             first.level_changed(1);
             for other in &mut others {
                 other.level_changed(1);
             }
         }
+
         let op = match index {
             20 | 40 => Op::Compaction(Compaction { revision: 15 }),
             21 | 41 => Op::Grant(Grant { id: 5, ttl: 60 }),
@@ -55,6 +58,7 @@ fn members_agree_whether_they_rose_with_the_log_or_with_a_snapshot() {
             assert_eq!(apply(other, index, op.clone()), outcome, "entry {index}");
         }
     }
+
     assert_eq!(others.len(), 5);
     let expected = image(&mut first);
     for other in &mut others {

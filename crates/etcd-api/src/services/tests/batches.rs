@@ -393,6 +393,7 @@ async fn thousands_of_small_calls_at_once_do_not_end_the_connection() {
     const CALLS: u32 = 4000;
     let [data, headers, settings, go_away, window_update] = [0, 1, 4, 7, 8];
     let [end_stream, end_headers] = [1, 4];
+
     let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     let mut frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
         let len = (payload.len() as u32).to_be_bytes();
@@ -400,18 +401,23 @@ async fn thousands_of_small_calls_at_once_do_not_end_the_connection() {
     };
     frame(settings, 0, 0, &[]);
     frame(window_update, 0, 0, &(1_u32 << 30).to_be_bytes());
+
     // POST, http, the path and the content type. Later requests name the last two by their place in the table.
-    let mut fields = &b"\x83\x86\x44\x16/etcdserverpb.KV/Range\x5f\x10application/grpc"[..];
+    const FIRST_FIELDS: &[u8] = b"\x83\x86\x44\x16/etcdserverpb.KV/Range\x5f\x10application/grpc";
+    const LATER_FIELDS: &[u8] = b"\x83\x86\xbf\xbe";
+    let mut fields = FIRST_FIELDS;
     for stream in (1..2 * CALLS).step_by(2) {
         frame(headers, end_headers, stream, fields);
         frame(data, 0, stream, &framed(&get("k")));
         frame(data, end_stream, stream, &[]); // `h2` does not count the last frame of a request
-        fields = b"\x83\x86\xbf\xbe";
+        fields = LATER_FIELDS;
     }
+
     let served = Served::start(ROOMY).await;
     let answered = async {
         let mut socket = tokio::net::TcpStream::connect(served.address).await?;
         socket.write_all(&sent).await?;
+
         let mut answers = 0;
         while answers < CALLS {
             let mut header = [0; 9];
@@ -424,6 +430,7 @@ async fn thousands_of_small_calls_at_once_do_not_end_the_connection() {
         }
         std::io::Result::Ok(())
     };
+
     timeout(BOUND, answered).await.expect("all answers in time").expect("the connection lives");
 }
 

@@ -77,6 +77,7 @@ impl Fake {
             ..Member::default()
         };
         cluster.apply(&Change::AddVoter(own)).expect("the first");
+
         Self(Arc::new(Inner {
             published: machine.published(),
             machine,

@@ -52,6 +52,7 @@ async fn hashes_tell_states_apart_and_defragmentation_has_nothing_to_do() {
         served.kv().put(put("k", last)).await.expect("served");
         let mut maintenance = served.maintenance();
         maintenance.defragment(DefragmentRequest {}).await.expect("served");
+
         let whole = maintenance.hash(HashRequest {}).await.expect("served").into_inner().hash;
         let mut at = async |revision| {
             let request = HashKvRequest { revision };
@@ -61,12 +62,14 @@ async fn hashes_tell_states_apart_and_defragmentation_has_nothing_to_do() {
             answer.hash
         };
         let found = (at(2).await, at(3).await, at(0).await, whole);
+
         served.kv().put(put("k", "equal again")).await.expect("served");
         let request = HashKvRequest { revision: 0 };
         let past = maintenance.hash_kv(request).await.expect("served").into_inner();
         hashes.push(found);
         pasts.push((past.hash, past.hash_revision));
     }
+
     assert!(
         pasts[0].0 != pasts[1].0 && pasts[0].1 == pasts[1].1,
         "only the past differs: {pasts:?}"
@@ -146,10 +149,12 @@ async fn a_long_list_lets_other_requests_pass() {
         Backups::new("unused".into()),
         Default::default(),
     );
+
     for number in 0..20_000 {
         let put = oarlock_kv::pb::command::Op::Put(put(&format!("k{number}"), []));
         store.apply(&put, Answer::Unwanted).expect("a put");
     }
+
     let turns = Arc::new(AtomicU64::new(0));
     let count = Arc::clone(&turns);
     let others = tokio::spawn(async move {
@@ -158,10 +163,12 @@ async fn a_long_list_lets_other_requests_pass() {
             tokio::task::yield_now().await;
         }
     });
+
     let list = RangeRequest { range_end: "l".into(), ..get("k") };
     let (answer, _) = api.read_range(list, None).await.expect("the latest");
     let turns = turns.load(Ordering::Relaxed);
     others.abort();
+
     assert_eq!(answer.kvs.len(), 20_000);
     assert!(turns >= 10, "others had {turns} turns while 20,000 keys were read");
 }

@@ -53,11 +53,13 @@ async fn an_incomplete_body_is_counted_on_every_path_until_its_client_has_gone()
     let served = Served::start(ROOMY).await;
     served.fake.kv().raise(Level::History);
     let _no_renewal_ends = served.fake.0.confirming.lock().await;
+
     let (small, large) = (framed(&put("k", vec![0; 50_000])), framed(&put("k", vec![0; 300_000])));
     let create = WatchCreateRequest { key: vec![1; 300_000].into(), ..Default::default() };
     let create = framed(&WatchRequest::from(RequestUnion::CreateRequest(create)));
     let json = Bytes::from(format!("{{\"key\":\"{}", "A".repeat(300_000)));
     let renewals = framed(&LeaseKeepAliveRequest { id: 1 << 62 }).repeat(30_000);
+
     for (target, data, least) in [
         ((Method::Put.path(), GRPC), cut(small), 50_000),
         ((Method::Put.path(), GRPC), cut(large.clone()), 300_000),
@@ -73,12 +75,14 @@ async fn an_incomplete_body_is_counted_on_every_path_until_its_client_has_gone()
         drop(request);
         until_used(&served, target.0, |used| used == 0).await;
     }
+
     let mut socket = TcpStream::connect(served.address).await.expect("listens");
     let head = b"POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: 400000\r\n\r\n";
     socket.write_all(&[&head[..], &json].concat()).await.expect("it is read");
     until_used(&served, "HTTP/1", |used| used >= 300_000).await;
     drop(socket);
     until_used(&served, "HTTP/1", |used| used == 0).await;
+
     assert_eq!(served.fake.proposals(), 0);
 }
 

@@ -99,6 +99,7 @@ fn methods_and_keys_that_cannot_work_are_refused_by_name() {
         assert!(error.to_string().contains(reason), "{error}");
         assert!(!format!("{error} {error:?}").contains("for tests"), "{error}");
     }
+
     let shown = format!("{:?}", load("HS256", "hmac.key", "").expect("a secret"));
     assert_eq!(shown, "Jwt { method: \"HS256\", ttl: 300s, .. }");
 }
@@ -110,6 +111,7 @@ fn a_token_needs_a_name_a_revision_and_an_end_in_the_future() {
     let key = jwt.0.signing.as_ref().expect("it signs");
     let user_with = |claims: &Value| user_of(&jwt, &signed("HS256", key, claims));
     assert_eq!(user_with(&valid_claims()), Some(ada()));
+
     for claim in ["username", "revision", "exp"] {
         for value in [None, Some(json!(null)), Some(json!(-1)), Some(json!([]))] {
             let mut claims = valid_claims();
@@ -119,6 +121,7 @@ fn a_token_needs_a_name_a_revision_and_an_end_in_the_future() {
             assert_eq!(user_with(&claims), None, "{claims}");
         }
     }
+
     let now = unix_time().as_secs();
     for (claim, time) in [("exp", now), ("nbf", now + 100)] {
         let mut claims = valid_claims();
@@ -132,6 +135,7 @@ fn a_token_needs_a_name_a_revision_and_an_end_in_the_future() {
             "{exp}"
         );
     }
+
     let server = json!({ "username": "", "revision": u64::MAX, "exp": now + 300 });
     assert_eq!(user_with(&server), None, "a token names the server");
 }

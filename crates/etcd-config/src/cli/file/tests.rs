@@ -80,6 +80,7 @@ fn an_error_names_line_and_cause() {
     let bomb: String = (1..40).map(|n| format!("a{n}: &a{n} {}\n", "x".repeat(2000))).collect();
     let aliases = format!("{bomb}b: &b [{}]\nc: [{}]", "*a1,".repeat(99), "*b,".repeat(99));
     let chain: String = (1..30).map(|n| format!("a{n}: &a{n} [*a{}]\n", n - 1)).collect();
+
     for (text, expected) in [
         ("name: a\nsnapshot-count: 10.000", "line 2: snapshot-count cannot be \"10.000\": a whole"),
         ("pre-vote: maybe", "line 1: pre-vote cannot be \"maybe\": true or false"),
@@ -103,6 +104,7 @@ fn an_error_names_line_and_cause() {
         let error = parse(text).expect_err(expected);
         assert!(error.contains(expected), "{expected}: {error}");
     }
+
     let error = beside(b"name: a\n# gr\xfc\xdf", "", &[]).expect_err("Latin-1");
     assert!(error.contains("line 2: this is neither UTF-8"), "{error}");
 }

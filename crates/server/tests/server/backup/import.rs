@@ -175,6 +175,7 @@ fn an_import_that_is_killed_is_made_again() {
             unpack_restored(&flags.data_dir)?;
             let path = flags.data_dir.join("member").join(step);
             let mut member = Member::with_binary(scratch.path(), flags, failpoint_binary()?);
+
             if step.starts_with("boot") {
                 member.flags.failpoints = format!("{step}=return(abort)");
                 assert_eq!(member.spawn()?.wait(BOUND)?.code(), None, "{step} aborts");
@@ -187,6 +188,7 @@ fn an_import_that_is_killed_is_made_again() {
                     std::thread::yield_now();
                 }
             }
+
             member.start()?;
             assert_eq!(colour(&member)?.as_deref(), Some("green"), "D5: killed at {step}");
             assert!(member.flags.data_dir.join("member/.touch").is_dir(), "killed at {step}");

@@ -217,6 +217,7 @@ fn no_form_of_a_dump_shows_a_hash() {
             Change::ChangePassword { user: "ann".into(), password: hash() },
             Change::Login { token: TokenHash([b'Z'; 32]), issued: 7 },
         ];
+
         let dir = scratch.path().join("log");
         let log = oarlock_wal::Options::new()
             .segment_size(32 << 10)
@@ -228,6 +229,7 @@ fn no_form_of_a_dump_shows_a_hash() {
                 log.append(&oarlock_wal::Batch::of(&[oarlock_wal::Entry::new(index, 1, 0, data)]))?;
         }
         log.sync()?;
+
         for (payload, shown) in [("describe", "3"), ("text", "ann"), ("hex", "616e6e")] {
             for json in [&[][..], &["--json"]] {
                 let mut dump = Command::new(server_binary()?);

@@ -104,6 +104,7 @@ impl Caller {
                 self.range(RangeRequest { keys_only: true, ..list(prefix) }).await
             }
             Call::Stream(prefix) => self.range_stream(list(prefix)).await,
+
             Call::Create(key, value) => {
                 self.txn(at(key, 0), vec![put(key, value, 0)], vec![]).await
             }
@@ -122,6 +123,7 @@ impl Caller {
                     equal(COMPACT_KEY, CompareTarget::Version, TargetUnion::Version(version));
                 self.txn(turn, vec![put(COMPACT_KEY, revision, 0)], vec![get(COMPACT_KEY)]).await
             }
+
             Call::Compact(revision) => {
                 let request = CompactionRequest { revision, physical: false };
                 let answer = KvClient::new(self.channel.clone()).compact(request).await?;
@@ -134,6 +136,7 @@ impl Caller {
                 self.lease = answer.id;
                 Ok(format!("{} s", answer.ttl))
             }
+
             Call::Watch(prefix, start) => self.watch(prefix, &end_of(prefix), start).await,
             Call::WatchKey(key, start) => self.watch(key, "", start).await,
             Call::Next => self.response(|response| !is_notice(response)).await,

@@ -75,6 +75,7 @@ fn a_cluster_moves_to_tls_while_it_serves() {
         let files = Certificates::new(scratch)?;
         let own = files.issue("member", &local())?;
         let mut cluster = Cluster::start(scratch, 3)?;
+
         let mut writes = 0;
         let mut write = |cluster: &Cluster, at: usize| {
             writes += 1;
@@ -85,6 +86,7 @@ fn a_cluster_moves_to_tls_while_it_serves() {
             let plain = flags.peer_url();
             (plain.replace("http:", "https:"), plain)
         };
+
         for at in 0..3 {
             let flags = &mut cluster.members[at].flags;
             let (https, plain) = urls(flags);
@@ -95,12 +97,14 @@ fn a_cluster_moves_to_tls_while_it_serves() {
             write(&cluster, at + 1)?;
             cluster.members[at].start()?;
         }
+
         for at in 0..3 {
             let (https, _) = urls(&cluster.members[at].flags);
             let client = cluster.client(at)?;
             client.member_update(client.status()?.id, &https)?;
             write(&cluster, at)?;
         }
+
         for at in 0..3 {
             let flags = &mut cluster.members[at].flags;
             secure(flags, &files, &own); // the last of several flags counts
@@ -108,6 +112,7 @@ fn a_cluster_moves_to_tls_while_it_serves() {
             write(&cluster, at + 1)?;
             cluster.members[at].start()?;
         }
+
         write(&cluster, 0)?;
         for at in 0..3 {
             assert_eq!(cluster.client(at)?.count("k")?, 10);
@@ -152,13 +157,14 @@ fn half_open_connections_hold_up_neither_members_nor_clients() {
         let (term, flags) = (members[0].client()?.status()?.term, members[0].flags.clone());
 
         let opening = std::thread::spawn(move || -> Result<Vec<TcpStream>, String> {
+            const START_OF_CLIENT_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01";
             let open = |n: u8| {
                 let from = Ipv4Addr::new(127, 0, 1, 1 + n % 100);
                 let port = [flags.peer_port, flags.client_port][usize::from(n % 2)];
                 std::thread::sleep(Duration::from_millis(20));
                 let mut stream = connect_from(from, port).map_err(|error| error.to_string())?;
                 if n % 4 < 2 {
-                    let _ = stream.write_all(b"\x16\x03\x01\x02\x00\x01"); // it may be closed already
+                    let _ = stream.write_all(START_OF_CLIENT_HELLO); // it may be closed already
                 }
                 Ok(stream)
             };

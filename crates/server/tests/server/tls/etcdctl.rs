@@ -65,6 +65,7 @@ fn a_backup_is_saved_over_tls() {
         let client = files.issue("client", &Request::new(["client.example"]))?;
         let served = Served::start(scratch, &own, &[arg("--trusted-ca-file", &files.ca())])?;
         served.member.client()?.put("k", "v")?;
+
         let endpoint = format!("127.0.0.1:{}", served.port);
         let save = |flags: &[String]| -> Outcome<(bool, String)> {
             let mut save = Command::new(oarlock_tests::server_binary()?);
@@ -73,12 +74,14 @@ fn a_backup_is_saved_over_tls() {
             let text = [output.stdout, output.stderr].concat();
             Ok((output.status.success(), String::from_utf8_lossy(&text).into_owned()))
         };
+
         let own = [arg("--cert", &client.cert), arg("--key", &client.key)].concat();
         let (ca, blind) = (arg("--cacert", &files.ca()), ["--insecure-skip-tls-verify".into()]);
         for trust in [&ca[..], &blind] {
             let (is_saved, text) = save(&[trust, &own].concat())?;
             assert!(is_saved && text.contains("Snapshot saved"), "{text}");
         }
+
         for (flags, reason) in [
             (own.clone(), "needs a CA"),
             ([&ca[..], &own[..2]].concat(), "--cert and --key must both"),

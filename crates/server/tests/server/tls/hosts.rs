@@ -54,9 +54,11 @@ fn etcdctl_operates_a_cluster_over_tls() {
             let args: Vec<_> = trust.iter().map(String::as_str).chain(line.split(' ')).collect();
             oarlock_tests::etcdctl(&program, &url(at, cluster.members[at].flags.client_port), &args)
         };
+
         for at in 0..3 {
             eventually("machine level 1", BOUND, || ctl(at, "lease grant 100").ok())?;
         }
+
         for (at, line, printed) in [
             (0, "put k first", "OK"),
             (1, "put k second", "OK"),
@@ -70,6 +72,7 @@ fn etcdctl_operates_a_cluster_over_tls() {
             let output = ctl(at, line)?;
             assert!(output.contains(printed), "{line}: {output}");
         }
+
         let leader = cluster.leader(BOUND)?;
         let next = cluster.client((leader + 1) % 3)?.status()?.id;
         assert!(ctl(leader, &format!("move-leader {next:x}"))?.contains("transferred"));

@@ -12,6 +12,7 @@ fn a_start_names_unfit_issuers_foreign_lists_and_its_own_faults() {
             (scratch.path().join("trusted.pem"), scratch.path().join("foreign.crl"));
         fs::write(&trusted, [files.authority.pem(), pinned.issued.cert()].concat())?;
         fs::write(&list, Authority::new("another CA")?.revoke(&[])?)?;
+
         let peer = files.issue("peer", &Request::new(["elsewhere"]).only_accepts())?;
         let peer_url = format!("https://127.0.0.1:{}", free_port()?);
         let extra = [
@@ -24,6 +25,7 @@ fn a_start_names_unfit_issuers_foreign_lists_and_its_own_faults() {
             ["--initial-advertise-peer-urls".into(), peer_url.clone()],
             ["--listen-peer-urls".into(), peer_url],
         ];
+
         let served = Served::start(scratch, &own, &extra)?;
         for client in [&own, &pinned] {
             assert!(
@@ -32,6 +34,7 @@ fn a_start_names_unfit_issuers_foreign_lists_and_its_own_faults() {
                     .contains("etcdserver")
             );
         }
+
         let log = served.member.log_text();
         for (file, words) in [
             ("trusted.pem", "\"CN=pinned\" is not a CA"),

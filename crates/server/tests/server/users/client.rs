@@ -124,6 +124,7 @@ impl Client {
             let body = encoding::to_json(method.request, request).to_string();
             return Stream { method, transport: Transport::Json(self.post(name, &body)) };
         }
+
         let mut head = Request::post(format!("http://127.0.0.1{}", method.path))
             .header("content-type", "application/grpc")
             .header("te", "trailers");
@@ -134,6 +135,7 @@ impl Client {
             head = head.header("token", token);
         }
         let head = head.body(()).expect("valid headers");
+
         let opened = self.runtime.block_on(self.connection.clone().ready());
         let transport = match opened.and_then(|mut it| it.send_request(head, false)) {
             Ok((head, requests)) => Transport::Grpc(Box::new(Grpc {
@@ -145,6 +147,7 @@ impl Client {
             })),
             Err(error) => Transport::Failed(error.to_string()),
         };
+
         let mut stream = Stream { method, transport };
         stream.send(request);
         stream

@@ -182,6 +182,7 @@ impl Model {
         let count = self.keys.keys().filter(|key| holds(range(request), key)).count();
         let id = number(request, "ID");
         let known = |is_known| unless(is_known, Code::NotFound, "requested lease not found");
+
         Ok(match method {
             "Range" => json!({"count": count}),
             "Watch" => match range(&request["create_request"]) {
@@ -207,6 +208,7 @@ impl Model {
                 }
                 json!({"succeeded": succeeded})
             }
+
             "LeaseGrant" => {
                 precondition(self.leases.insert(id), "lease already exists")?;
                 json!({"ID": id})
@@ -244,6 +246,7 @@ impl Model {
 
     fn manage(&mut self, method: &str, request: &Value) -> Answer {
         let [name, role, password] = ["name", "role", "password"].map(|it| text(request, it));
+
         match method {
             "Authenticate" => {
                 precondition(self.is_enabled, "authentication is not enabled")?;
@@ -281,6 +284,7 @@ impl Model {
         let keeps_root =
             |takes_root: bool| argument(!(is_enabled && takes_root), "invalid auth management");
         let owned = |(key, end): (&str, &str)| (key.to_owned(), end.to_owned());
+
         match method {
             "AuthEnable" => {
                 let root = self.users.get("root");
@@ -294,6 +298,7 @@ impl Model {
                 self.tokens.fill(None);
                 return Ok(std::mem::take(&mut self.is_enabled));
             }
+
             "UserAdd" => {
                 argument(!name.is_empty(), "user name is empty")?;
                 precondition(!self.users.contains_key(name), "user name already exists")?;
@@ -326,6 +331,7 @@ impl Model {
                     "role is not granted to the user",
                 )?;
             }
+
             "RoleAdd" => {
                 argument(!name.is_empty(), "role name is empty")?;
                 precondition(!self.roles.contains_key(name), "role name already exists")?;

@@ -117,6 +117,7 @@ impl Generator {
     fn management(&mut self) -> (&'static str, Value) {
         let (name, role) = (self.name(&USERS), self.name(&ROLES));
         let password = self.pick(&["one", "two", "três"]);
+
         match self.rng.u32(..60) {
             0..4 => {
                 // Root without a password would lock everybody out.
@@ -162,6 +163,7 @@ impl Generator {
             };
             return (Token::None, method, request);
         }
+
         let manages = self.one_in(3);
         let is_root = self.rng.u32(..10) < if manages { 8 } else { 1 };
         let user = if is_root { "root" } else { self.pick(&USERS[1..]) };
@@ -183,6 +185,7 @@ impl Generator {
                 None => self.model.token_of("root").unwrap_or(Token::None),
             },
         };
+
         let (method, request) = if manages { self.management() } else { self.use_of_keys() };
         (token, method, request)
     }

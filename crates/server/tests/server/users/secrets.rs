@@ -37,6 +37,7 @@ fn use_secrets(member: &Member) -> Outcome<(Vec<String>, String)> {
     let mut secrets = vec![IN_PASSWORDS.to_owned(), "314159265358".to_owned()];
     let mut errors = String::new();
     let mut root = enable(member)?;
+
     for (name, via) in ["ann", "bob", "cy"].into_iter().zip(Via::ALL) {
         let user = json!({"name": name, "password": password(name)});
         for method in ["UserAdd", "UserChangePassword"] {
@@ -44,10 +45,12 @@ fn use_secrets(member: &Member) -> Outcome<(Vec<String>, String)> {
             root = root.login("root")?;
             secrets.push(root.token().to_owned());
         }
+
         let own = root.via(via).login(name)?;
         let damaged = own.with_token(Some(&format!("{}x", own.token())));
         let unparsable = own.with_token(Some("Sesame.Sesame.Sesame"));
         secrets.push(own.token().to_owned());
+
         let long = json!({"name": "long", "password": IN_PASSWORDS.repeat(20)});
         let refused = [
             (&root, "UserAdd", user.clone()),
@@ -64,6 +67,7 @@ fn use_secrets(member: &Member) -> Outcome<(Vec<String>, String)> {
             errors += &(caller.via(via).call(method, request).expect_err(method) + "\n");
         }
     }
+
     for malformed in [
         r#"{"name":"ann","password":"Sesame"#,
         r#"{"name":"ann","password":["Sesame"]}"#,
@@ -77,6 +81,7 @@ fn use_secrets(member: &Member) -> Outcome<(Vec<String>, String)> {
         root.post("Authenticate", malformed).read_to_string(&mut errors)?;
     }
     root.put("k").map_err(Failure::new)?;
+
     // The random part of a simple token, and the signature of a JWT.
     let parts = secrets.iter().flat_map(|secret| secret.split('.')).map(str::to_owned);
     Ok((parts.filter(|part| part.len() >= IN_PASSWORDS.len()).collect(), errors))

@@ -38,6 +38,7 @@ fn start_under_calls(member: &mut Member, wait: impl FnOnce(&mut Member) -> Outc
     let (port, peer_url) = (member.flags.client_port, member.flags.peer_url());
     let is_over = &AtomicBool::new(false);
     member.spawn()?;
+
     thread::scope(|scope| {
         let calls =
             refusals_without_a_login(&peer_url).into_iter().zip(Via::ALL.into_iter().cycle());
@@ -60,6 +61,7 @@ fn start_under_calls(member: &mut Member, wait: impl FnOnce(&mut Member) -> Outc
                 }
             })
         };
+
         let callers: Vec<_> = calls.map(caller).collect();
         let waited = wait(member);
         is_over.store(true, Ordering::Relaxed);

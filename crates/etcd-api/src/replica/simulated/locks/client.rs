@@ -163,6 +163,7 @@ impl Client {
                 Err(_) => self.take_another_id(),
             }
         }
+
         if let Some((asked, renewed)) = Call::take(&mut self.renewal, now, PATIENCE * 2) {
             match renewed {
                 Ok(0) => self.lose(),
@@ -174,9 +175,11 @@ impl Client {
                 Err(_) => {}
             }
         }
+
         if let Some((_, Err(_))) = Call::take(&mut self.end, now, PATIENCE * 2) {
             self.take_another_id();
         }
+
         let locked = Call::take(&mut self.lock, now, PATIENCE * 3);
         match locked {
             Some((_, Ok(turn))) if turn > 0 && self.is_sure(now) => {
@@ -192,10 +195,12 @@ impl Client {
         if now < self.silent {
             return;
         }
+
         if let Some(turn) = self.turn.clone().filter(|_| rng.u8(..4) == 0) {
             // The client may have been paused since it got the lock, and still believe that it holds the lock.
             drop(at.spawn(write(at, turn)));
         }
+
         if self.grant.is_some() || self.end.is_some() {
             return;
         }
@@ -205,6 +210,7 @@ impl Client {
             // Its revocation may be under way. The owner may want to end the lease, and begin again with the same id.
             return if rng.bool() { self.revoke(at, now) } else { self.take_another_id() };
         }
+
         let api = at.api.clone();
         if !self.has_lease {
             let request = LeaseGrantRequest { id: lease, ttl: TTL * i64::from(self.pace) };
@@ -212,10 +218,12 @@ impl Client {
             self.grant = Call::new(at, now, grant);
             return;
         }
+
         if rng.u8(..50) == 0 {
             self.silent = now + Duration::from_secs(rng.u64(1..8));
             return self.take_another_id();
         }
+
         if self.holds && rng.u8(..15) == 0 {
             if rng.bool() {
                 return self.revoke(at, now);
@@ -224,6 +232,7 @@ impl Client {
             self.end = Call::new(at, now, unlock(at, lease));
             return;
         }
+
         if self.renewal.is_none() && rng.u8(..4) == 0 {
             let node = at.node.clone();
             let renew = async move {
@@ -233,6 +242,7 @@ impl Client {
             };
             self.renewal = Call::new(at, now, renew);
         }
+
         if !self.holds && self.lock.is_none() {
             let lock = async move {
                 let request = LockRequest { name: "lock".into(), lease };
