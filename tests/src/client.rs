@@ -214,11 +214,13 @@ impl Client {
             let token = token.parse().map_err(|_| Status::internal("the token is no header"))?;
             request.metadata_mut().insert("token", token);
         }
+
         let call = async {
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
             let path = PathAndQuery::from_static(path);
             grpc.unary(request, path, codec).await
         };
+
         let bounded =
             self.runtime.block_on(async { tokio::time::timeout(self.deadline, call).await });
         match bounded {

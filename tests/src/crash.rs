@@ -139,6 +139,7 @@ pub(crate) fn run_rounds(
         ledger: Ledger::default(),
         watchers,
     };
+
     for round in 1..=options.rounds {
         this.round(round, say)
             .map_err(|failure| Failure::new(format!("round {round}: {failure}")))?;
@@ -146,6 +147,7 @@ pub(crate) fn run_rounds(
             return Ok(this.report);
         }
     }
+
     // Reads the keys of all rounds again, from every member.
     for member in 0..options.members {
         this.read_back(member, "", &format!("at the end, m{}", member + 1))?;
@@ -162,17 +164,20 @@ impl Loop<'_> {
             vec![self.rng.usize(0..self.options.members)]
         };
         let delay = Duration::from_micros(self.rng.u64(20_000..1_200_000));
+
         let writers =
             Writers::start(&self.cluster, self.options.writers, round, CALL_TIMEOUT, &mut self.rng);
         let sharers = self.options.writers.div_ceil(2);
         let sharers = Sharers::start(&self.cluster, sharers, round, false, &mut self.rng);
         let churn = Churn::start(&self.cluster, &mut self.rng);
+
         writers.wait_for(1, START_TIMEOUT)?; // so that each round has a write to lose
         thread::sleep(delay); // the random instant
         self.kill(&victims)?;
         if !all_at_once {
             thread::sleep(Duration::from_millis(self.rng.u64(0..1500))); // the others go on, or elect
         }
+
         // One round in four kills the members again while they recover.
         let again = self.rng.u8(0..4) == 0;
         if again {
@@ -180,6 +185,7 @@ impl Loop<'_> {
             thread::sleep(Duration::from_micros(self.rng.u64(0..300_000)));
             self.kill(&victims)?;
         }
+
         if all_at_once {
             writers.stop(); // nobody is there to answer
         }
@@ -187,20 +193,24 @@ impl Loop<'_> {
         for member in &mut self.cluster.members {
             member.wait_healthy(START_TIMEOUT)?;
         }
+
         drop(churn);
         let (acked, unknown) = writers.collect(&mut self.ledger)?;
         self.report.acked += acked;
         self.report.unknown += unknown;
+
         let reader = self.rng.usize(0..self.options.members);
         self.read_back(reader, &Writers::prefix(round), &format!("round {round}"))?;
         let (judged, wrong) = sharers.judge(&self.cluster.client(reader)?)?;
         self.report.judged += judged;
         self.report.wrong.extend(wrong.map(|wrong| format!("round {round}: {wrong}")));
+
         // After a loss the watchers are ahead of the store, and their timeout would hide the list of lost writes.
         if self.report.lost.is_empty() {
             let missed = self.watchers.compare(&self.cluster.client(reader)?)?;
             self.report.missed.extend(missed.iter().map(|line| format!("round {round}: {line}")));
         }
+
         self.report.watched = self.watchers.told();
         self.report.rounds = round;
         let who: Vec<_> = victims.iter().map(|victim| format!("m{}", victim + 1)).collect();

@@ -94,6 +94,7 @@ impl Ledger {
             .iter()
             .map(|kv| (kv.key.as_str(), (kv.value.as_str(), kv.mod_revision)))
             .collect();
+
         for (key, acked) in
             self.once.range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix))
         {
@@ -102,6 +103,7 @@ impl Ledger {
                 found => lost.push(format!("{key} was acknowledged as {acked:?} and is {found:?}")),
             }
         }
+
         for (key, register) in &self.over {
             match over.kvs.iter().find(|kv| kv.key == *key) {
                 Some(kv) if register.may_hold(&kv.value, kv.mod_revision) => {}
@@ -112,6 +114,7 @@ impl Ledger {
                 )),
             }
         }
+
         if page.revision < self.revision {
             lost.push(format!(
                 "the revision went back from {} to {}",

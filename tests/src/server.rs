@@ -193,6 +193,7 @@ impl Flags {
         }
         command.env("RUST_LOG", std::env::var_os("RUST_LOG").unwrap_or_else(|| "info".into()));
         command.args(["--name", &self.name]).arg("--data-dir").arg(&self.data_dir);
+
         let urls = [Some(self.client_url()), self.secure_client_url()];
         let listen: Vec<String> = urls.into_iter().flatten().collect();
         command.args(["--listen-client-urls", &listen.join(",")]);
@@ -204,6 +205,7 @@ impl Flags {
         if let Some(ClientTls { cert, key, .. }) = &self.client_tls {
             command.arg("--cert-file").arg(cert).arg("--key-file").arg(key);
         }
+
         let mut listen = self.peer_url();
         if let Some(PeerTls { ca, cert, key, accepts }) = &self.peer_tls {
             if *accepts == Accepts::Both {
@@ -214,6 +216,7 @@ impl Flags {
         }
         command.args(["--listen-peer-urls", &listen]);
         command.args(["--initial-advertise-peer-urls", &self.peer_url()]);
+
         command.args(["--initial-cluster", &self.initial_cluster]);
         command.args([
             "--initial-cluster-state",
@@ -221,6 +224,7 @@ impl Flags {
             "--initial-cluster-token",
             &self.token,
         ]);
+
         command.args(&self.extra);
         if !self.has_founding_delay {
             command.env("ETCD_FOUNDING_DELAY", "0"); // etcd and earlier releases would refuse the flag

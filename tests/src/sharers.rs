@@ -157,6 +157,7 @@ fn turn(
         thread::sleep(Duration::from_millis(5));
         return;
     };
+
     // No two writes write the same value, so to expect a value is to expect the revision that wrote it.
     let value = format!("{}-{}", notes.client, notes.calls.len());
     let keys = keys(pair);
@@ -172,6 +173,7 @@ fn turn(
         6 => 0..2,
         _ => return,
     };
+
     let (keys, found) = (&keys[chosen.clone()], &found[chosen]);
     let olds = found.iter().map(|(old, _)| old.clone());
     let expect = keys.iter().cloned().zip(olds).collect();

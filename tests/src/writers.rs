@@ -108,6 +108,7 @@ fn write(
     let mut seen = Seen::default();
     let prefix = Writers::prefix(round);
     let mut turn = 0_u64;
+
     while !stop.load(Ordering::Relaxed) {
         turn += 1;
         let over = turn.is_multiple_of(5);
@@ -120,6 +121,7 @@ fn write(
             _ if turn.is_multiple_of(23) => 300,
             _ => 1,
         });
+
         match client.put(&key, &value) {
             Ok(revision) => {
                 seen.count += 1;

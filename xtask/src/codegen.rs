@@ -42,15 +42,18 @@ fn generate(
     let out = root.join(format!("crates/{name}/{out}"));
     let files = files.iter().map(|file| proto(name).join(file));
     let mut descriptors = protox::compile(files, [proto(name), proto("kv")])?;
+
     let fresh = root.join("target/codegen");
     if fresh.exists() {
         fs::remove_dir_all(&fresh)?; // a package that was renamed leaves nothing behind
     }
     fs::create_dir_all(&fresh)?;
+
     if name == "etcd-proto" {
         fs::write(fresh.join("schema.rs"), schema::tables(&descriptors)?)?;
         released::keep_shapes(&mut descriptors);
     }
+
     // With default methods, a new call does not break programs that implement a released service.
     let mut builder = tonic_prost_build::configure().bytes(".").generate_default_stubs(true);
     if name != "kv" {
@@ -58,6 +61,7 @@ fn generate(
         builder = builder.skip_debug(WITH_SECRETS);
     }
     builder.out_dir(&fresh).emit_rerun_if_changed(false).compile_fds(descriptors)?;
+
     for entry in fs::read_dir(&fresh)? {
         let generated = entry?;
         update(&out.join(generated.file_name()), &fs::read(generated.path())?, check)?;

@@ -32,6 +32,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     if targets.is_empty() {
         targets.extend(TARGETS);
     }
+
     let dir = sh::root().join("tests/fuzz");
     // With an explicit `--target`, cargo does not apply `RUSTFLAGS` to build scripts.
     let output = sh::capture(Command::new("rustc").arg("-vV"))?;
@@ -40,6 +41,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let mut build = sh::cargo(&dir);
     build.env("RUSTFLAGS", COVERAGE).args(["build", "--release", "--bins", "--target", host]);
     sh::run(&mut build)?;
+
     let target_dir = sh::target_dir(&dir);
     for target in targets {
         let new_corpus = target_dir.join("corpus").join(target);
@@ -47,6 +49,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
         for made in [&new_corpus, &artifacts] {
             fs::create_dir_all(made).map_err(|error| format!("{}: {error}", made.display()))?;
         }
+
         println!("fuzz: {target} for {seconds} s");
         let mut command = Command::new(target_dir.join(host).join("release").join(target));
         command.current_dir(&dir).arg(format!("-max_total_time={seconds}")).args([

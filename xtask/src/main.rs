@@ -122,6 +122,7 @@ fn run(args: &[String]) -> Result<(), String> {
             println!("{USAGE}");
             Ok(())
         }
+
         // Scripts may use these names of `prove crashes` and `prove states`, which the help does not list.
         "crash" => crash::run(rest),
         "crash-states" => states::run(rest),

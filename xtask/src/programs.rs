@@ -83,6 +83,7 @@ fn programs(messages: &str) -> Result<Vec<Program>, String> {
     for line in messages.lines().filter(|line| line.starts_with('{')) {
         let message: Message = serde_json::from_str(line)
             .map_err(|error| format!("cargo says what cannot be read: {error}: {line}"))?;
+
         if let Message {
             executable: Some(path),
             manifest_path: Some(manifest),
@@ -96,6 +97,7 @@ fn programs(messages: &str) -> Result<Vec<Program>, String> {
                 (false, true) => Kind::Example,
                 (false, false) => Kind::Binary,
             };
+
             if programs.iter().any(|other: &Program| other.path == path && other.package != package)
             {
                 return Err(format!(

@@ -100,9 +100,11 @@ pub(crate) fn run_within(
     let output_file = &target_dir(&root()).join(name);
     let fault = |error| format!("{}: {error}", output_file.display());
     let file = fs::File::create(output_file).map_err(fault)?;
+
     command.stdin(Stdio::null()).stderr(file.try_clone().map_err(fault)?).stdout(file);
     let spawned = command.spawn();
     let mut child = spawned.map_err(|error| format!("cannot run {}: {error}", show(command)))?;
+
     let deadline = Instant::now() + limit;
     let status = loop {
         match child.try_wait().map_err(|error| error.to_string())? {
@@ -115,6 +117,7 @@ pub(crate) fn run_within(
             None => thread::sleep(Duration::from_millis(5)),
         }
     };
+
     let output =
         fs::read(output_file).map_err(|error| format!("{}: {error}", output_file.display()))?;
     let _ = fs::remove_file(output_file);

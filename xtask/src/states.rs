@@ -18,6 +18,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let mut command = sh::cargo(&sh::root());
     command.args(["test", "--quiet"]).args(TARGET);
     command.env("OARLOCK_STRIDE", "1");
+
     let mut replay = false;
     for pair in args.chunks(2) {
         match pair {
@@ -31,15 +32,18 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
             _ => return Err(USAGE.to_owned()),
         }
     }
+
     command.env("OARLOCK_STATES", states.to_string());
     command.args(["--", "states::"]).args(if replay { None } else { Some("rot::") });
     command.args(["--nocapture", "--test-threads"]);
     command.arg(std::thread::available_parallelism().map_or(2, usize::from).to_string());
+
     let begin = Instant::now();
     let output = run_and_tee(&mut command)?;
     if replay {
         return Ok(());
     }
+
     let tried = count(&output);
     println!(
         "{tried} states in {:.0} s: nothing lost, nothing wrongly refused",

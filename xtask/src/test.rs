@@ -46,6 +46,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let root = sh::root();
     let mut steps = Steps::new(&root);
     let args: Vec<_> = args.iter().map(String::as_str).collect();
+
     let left: &[&str] = match args[..] {
         [] => {
             let programs = build_first_tier(&root, &mut steps);
@@ -75,6 +76,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
         }
         _ => return Err("usage: cargo xtask test [--all | --rest | NAME | MODULE::]".to_owned()),
     };
+
     steps.conclude_leaving(left)
 }
 
@@ -134,10 +136,12 @@ fn build_one(root: &Path, name: &str, steps: &mut Steps) -> Result<Vec<Program>,
     let name = name.trim_start_matches("oarlock-");
     let is_package =
         |dir: &Path| dir.file_name() == Some(name.as_ref()) && dir.join("Cargo.toml").is_file();
+
     let project = root.join(projects::DIRECTORY).join(name);
     if is_package(&project) {
         return Ok(projects::build(root, &project, &["--locked"], steps));
     }
+
     let dirs = ["crates", "tests", ""].map(|parent| root.join(parent).join(name));
     let Some(dir) = dirs.iter().find(|dir| is_package(dir)) else {
         return Err(format!(
@@ -145,12 +149,14 @@ fn build_one(root: &Path, name: &str, steps: &mut Steps) -> Result<Vec<Program>,
             projects::DIRECTORY
         ));
     };
+
     let manifest = dir.join("Cargo.toml");
     let manifest = manifest.to_string_lossy();
     let mut args = vec!["--manifest-path", &manifest];
     if matches!(name, "raftnode" | "server") {
         args.extend(["--features", "failpoints"]);
     }
+
     let mut programs = build(name, || cargo_test(root, &args), steps);
     match name {
         "raftnode" => programs.extend(matrix::build_with_prost(root, steps)),

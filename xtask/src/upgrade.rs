@@ -35,11 +35,13 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
             _ => return Err(USAGE.to_owned()),
         }
     }
+
     let root = sh::root();
     let mut build = sh::cargo(&root);
     build.args(["build", "--workspace", "--bin=oarlock", "--bin=upgrade"]);
     sh::run(build.args(MEMBERS.map(|member| format!("--bin=upgrade-{}", member.name))))?;
     let new = |name: &str| sh::target_dir(&root).join("debug").join(name);
+
     for commit in commits {
         println!("upgrade of the server from {commit}");
         let old = build_old(&root, commit, "dev")?;
@@ -60,11 +62,13 @@ fn build_old_members(root: &Path, commit: &str) -> Result<Vec<(Member, PathBuf)>
     let mut cargo = sh::cargo(&sources);
     // With the server selected, most dependencies have the features with which they are built already.
     cargo.env("CARGO_TARGET_DIR", &build).args(["build", "--locked", "--package=oarlock-server"]);
+
     let mut members = Vec::new();
     for member in MEMBERS {
         if !is_ancestor(root, member.since, commit)? {
             continue;
         }
+
         // As a binary of the old crate, the program needs no change to a manifest or to the lock file.
         let (library, name) = (member.library, format!("upgrade-{}", member.name));
         let dir = sources.join(format!("crates/{library}/src/bin/{name}"));
@@ -73,9 +77,11 @@ fn build_old_members(root: &Path, commit: &str) -> Result<Vec<(Member, PathBuf)>
             let from = root.join(format!("tests/programs/upgrade/{from}.rs"));
             fs::copy(&from, dir.join(to)).map_err(sh::io_error(&from))?;
         }
+
         cargo.args([format!("--package=oarlock-{library}"), format!("--bin={name}")]);
         members.push((member, sources.with_file_name(name)));
     }
+
     if members.iter().any(|(_, binary)| !binary.is_file()) {
         sh::run(&mut cargo)?;
         for (member, binary) in &members {

@@ -23,8 +23,10 @@ fn main() -> ExitCode {
 fn run(args: impl Iterator<Item = String>) -> Result<(), String> {
     let options = parse(args)?;
     let scratch = Scratch::new("crash").map_err(|failure| failure.to_string())?;
+
     println!("seed {}, data in {}", options.seed, scratch.path().display());
     let outcome = crash_loop(scratch.path(), &options, &mut |line| println!("{line}"));
+
     let problem = match outcome {
         Ok(report) => {
             for line in &report.lost {
@@ -36,6 +38,7 @@ fn run(args: impl Iterator<Item = String>) -> Result<(), String> {
             for line in &report.missed {
                 println!("MISSED {line}");
             }
+
             let (rounds, acked, unknown, lost) =
                 (report.rounds, report.acked, report.unknown, report.lost.len());
             let (judged, wrong) = (report.judged, report.wrong.len());
@@ -48,6 +51,7 @@ fn run(args: impl Iterator<Item = String>) -> Result<(), String> {
                  missed {}",
                 report.missed.len()
             );
+
             let good = report.is_good();
             if good && acked > 0 {
                 return Ok(());
@@ -60,6 +64,7 @@ fn run(args: impl Iterator<Item = String>) -> Result<(), String> {
         }
         Err(failure) => failure.to_string(),
     };
+
     let CrashOptions { rounds, members, writers, seed, .. } = &options;
     let logs = scratch.log_tails(40);
     Err(format!(
@@ -78,6 +83,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<CrashOptions, String>
         writers: 16,
         seed: fastrand::u64(..),
     };
+
     while let Some(flag) = args.next() {
         let value = args.next().ok_or_else(|| format!("{flag} needs a value"))?;
         match flag.as_str() {
@@ -93,6 +99,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<CrashOptions, String>
             }
         }
     }
+
     if !matches!(options.members, 1..=9) || options.writers == 0 {
         return Err("--members takes 1 to 9, --writers at least 1".to_owned());
     }

@@ -53,6 +53,7 @@ fn run(args: Vec<String>) -> Result<(), String> {
         [from, to, seed] => upgrade_server(dir, from, to, seed.parse().map_err(|_| USAGE)?),
         _ => return Err(USAGE.to_owned()),
     };
+
     let problem = match upgraded {
         Ok(report) => {
             for line in &report.lost {
@@ -71,5 +72,6 @@ fn run(args: Vec<String>) -> Result<(), String> {
         }
         Err(failure) => failure.to_string(),
     };
+
     Err(format!("{}{problem}\nkept: {}", scratch.log_tails(40), scratch.keep().display()))
 }

@@ -240,6 +240,7 @@ impl FailoverTest<'_> {
         let Self { cluster, databases, primary, rows, .. } = self;
         let primary = &databases[*primary];
         let before = primary.history()?;
+
         let done = AtomicBool::new(false);
         thread::scope(|scope| {
             let writer = scope.spawn(|| -> Outcome {
@@ -250,16 +251,19 @@ impl FailoverTest<'_> {
                 }
                 Ok(())
             });
+
             let acted = act(cluster);
             let until = Instant::now() + Duration::from_secs(LOCK_TTL_SECONDS + LOOP_WAIT_SECONDS);
             while acted.is_ok() && !writer.is_finished() && Instant::now() < until {
                 thread::sleep(Duration::from_millis(100));
             }
+
             done.store(true, Ordering::Relaxed);
             let written =
                 writer.join().unwrap_or_else(|_| Err(Failure::new("the writer panicked")));
             acted.and(written)
         })?;
+
         let after = primary.history()?;
         if before == after && primary.has_role("primary") {
             return Ok(());

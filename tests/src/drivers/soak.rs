@@ -61,14 +61,17 @@ pub fn soak(scratch: &Scratch, options: SoakOptions, say: &mut dyn FnMut(&str)) 
     if rounds < 4 * MEMBERS {
         return Err(Failure::new(format!("a soak needs at least {} rounds", 4 * MEMBERS)));
     }
+
     let mut cluster = Cluster::start_with(scratch, MEMBERS, &FLAGS)?;
     Administrator::enable(&mut cluster, &[])?;
     let sessions = leases.div_ceil(rounds * CLIENTS * LEASES_PER_SESSION);
     let mut samples = [const { Vec::new() }; MEMBERS];
+
     for round in 1..=rounds {
         run_clients(&cluster, sessions, is_control)?;
         let client = cluster.members[round % MEMBERS].impatient_client(BOUND)?;
         add_and_remove_learner(scratch, &cluster)?;
+
         // A new leader extends all leases, so on a fast machine they would pile up.
         eventually("the expiry of the round's leases", BOUND, || {
             (client.count("lock/").ok()? == 0).then_some(())
@@ -77,14 +80,17 @@ pub fn soak(scratch: &Scratch, options: SoakOptions, say: &mut dyn FnMut(&str)) 
             let next = cluster.client(round % MEMBERS)?.status()?.id;
             Ok(cluster.client(cluster.leader(BOUND)?)?.move_leader(next)?)
         })?;
+
         client.compact(client.put("round", "")?)?;
         thread::sleep(PURGE_TIME);
+
         for (member, samples) in cluster.members.iter_mut().zip(&mut samples) {
             samples.push(measure(member)?);
         }
         let done = round * sessions * CLIENTS * LEASES_PER_SESSION;
         say(&format!("{done} leases: {:?}", samples.each_ref().map(|all| all[round - 1])));
     }
+
     let leaks = compare(&samples, say);
     if is_control {
         let is_found = leaks.iter().filter(|name| **name == HEAP).count() == MEMBERS;
@@ -120,21 +126,25 @@ fn session(member: &Member, ending: Ending) -> Outcome {
     let client = member.impatient_client(BOUND)?;
     client.get("round")?; // logs in
     let mut watches = client.watch_stream()?;
+
     for number in 0..LEASES_PER_SESSION {
         let (lease, _) = client.lease_grant(if ending == Ending::Expiry { 10 } else { 86_400 })?;
         let key = format!("key/{lease:x}");
         let create = pb::WatchCreateRequest { key: key.clone().into(), ..Default::default() };
         let watch_id = watches.ask(pb::WatchAsk::Create(create))?.watch_id;
+
         client.put(&key, &"v".repeat(VALUE_BYTES))?;
         let written = watches.receive()?;
         client.delete(&key)?;
         if written.events.is_empty() || watches.receive()?.events.is_empty() {
             return Err(Failure::new(format!("the watch of {key} lacks an event")));
         }
+
         // The other watches end with their stream.
         if number % 2 == 0 {
             watches.ask(pb::WatchAsk::Cancel(pb::WatchCancelRequest { watch_id }))?;
         }
+
         client.lease_renew(lease)?;
         let name = if number == 1 { "lock/contended".into() } else { format!("lock/{lease:x}") };
         let lock = client.lock(&name, lease)?;
@@ -146,6 +156,7 @@ fn session(member: &Member, ending: Ending) -> Outcome {
             client.lease_revoke(lease)?;
         }
     }
+
     http_get(member.flags.client_port, "/version")?;
     let mut probe = TcpStream::connect(("127.0.0.1", member.flags.peer_port))?;
     probe.set_read_timeout(Some(BOUND))?;

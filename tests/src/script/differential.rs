@@ -67,6 +67,7 @@ impl World {
         let Some(id) = rng.choice(self.cluster.running()) else { return self.start_one(rng) };
         let link = rng.choice(self.env.net.busy());
         let leads = self.cluster.node(id).is_some_and(|node| node.leads());
+
         match (rng.u32(..1000), link) {
             (0..10, _) if !leads => self.campaign(id),
             (0..180, _) => self.tick(id),
@@ -81,18 +82,22 @@ impl World {
                     self.work_on(link.1);
                 }
             }
+
             (520..640, _) => self.sync(id, rng.usize(1..=4)),
             (640..740, _) => self.report(id, rng.bool()),
             (740..820, _) => self.apply(id, rng.usize(1..=6)),
             (820..890, _) => self.propose(id, &[format!("w{}", rng.u32(..))], None),
+
             (890..900, Some(link)) => {
                 self.env.net.lose_one(link, None);
                 self.report_lost_snapshots();
             }
             (900..910, Some(link)) => _ = self.env.net.duplicate(link, None),
+
             (910..925, _) => _ = self.step(id, |node, cx| node.take_snapshot(cx)),
             (925..945, _) => _ = self.compact(id, None),
             (945..965, _) => self.random_change(id, rng, highest_id),
+
             (965..972, _) => self.crash(id, rng.usize(..4)),
             (972..995, _) => self.start_one(rng),
             // The transfer is refused unless its target votes.

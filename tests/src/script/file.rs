@@ -62,6 +62,7 @@ fn replay(text: &str) -> Result<String, String> {
     let mut script = Script::new();
     let mut result = String::new();
     let mut in_output = false;
+
     for (number, line) in text.lines().enumerate() {
         if let Some(commands) = line.strip_prefix("> ") {
             let _ = writeln!(result, "{line}");
@@ -75,6 +76,7 @@ fn replay(text: &str) -> Result<String, String> {
                 Ok(Err(error)) => return Err(format!("{}: {error}", number + 1)),
                 Err(_) => return Err(format!("{}: `{commands}` panics", number + 1)),
             };
+
             for line in printed.lines() {
                 let _ = writeln!(result, "  {line}");
             }

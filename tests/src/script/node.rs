@@ -67,6 +67,7 @@ impl Process for ScriptProcess {
                 node.process.vote = (recovered.hard_state.term, recovered.hard_state.vote);
                 cx.env.twins.started(node);
             }
+
             Activity::Ready(Effects { now, persist, after_persist: after, .. }) => {
                 if let Some(vitals) = now.role.map(|change| change.vitals) {
                     let leader = match vitals.leader {
@@ -81,6 +82,7 @@ impl Process for ScriptProcess {
                 if let Some(committed) = now.committed {
                     trace.detail(id, || format!("knows {committed} committed"));
                 }
+
                 let printed = trace.lines.len();
                 if !after.messages.is_empty() || after.await_change.is_some() {
                     trace.detail(id, || held(after));
@@ -92,6 +94,7 @@ impl Process for ScriptProcess {
                 cx.env.twins.appended(id, &persist.entries);
                 check_write(node, cx, persist);
             }
+
             Activity::Event(event) => on_event(node, trace, event),
             Activity::Sent(sent) => {
                 trace.detail(id, || format!("sends {sent}"));
@@ -101,6 +104,7 @@ impl Process for ScriptProcess {
                 }
                 cx.env.net.send(sent);
             }
+
             Activity::Applying(entry) => {
                 trace.detail(id, || format!("applies {}", text::entry(entry)));
             }
@@ -117,6 +121,7 @@ impl Process for ScriptProcess {
                     trace.say(id, format!("{what} applied at {term}/{index}"));
                 }
             }
+
             Activity::Restored(head) => {
                 trace.say(id, format!("restores snapshot {}", text::head(head)));
             }
@@ -126,6 +131,7 @@ impl Process for ScriptProcess {
             Activity::Notice(SnapshotNotice::Ended(Some(Written { index, .. }))) => {
                 trace.say(id, format!("has a snapshot at {index}"));
             }
+
             Activity::ReadServed { token, index } => {
                 trace.say(id, format!("read {token} served at {index}"));
             }
@@ -167,6 +173,7 @@ fn on_event(node: &mut Node, trace: &mut Trace, event: Event) {
     let (id, waiting) = (node.id, &mut node.process.waiting);
     // A change that is replayed after a restart is answered again, and no caller waits.
     let mut answer = |proposal, how| waiting.remove(&proposal).map(|what| format!("{what} {how}"));
+
     let line = match event {
         Event::Refused { id, error } => answer(id, format!("refused: {error}")),
         Event::Members { id, result: Err(error) } => answer(id, format!("refused: {error}")),
@@ -196,6 +203,7 @@ fn on_event(node: &mut Node, trace: &mut Trace, event: Event) {
         Event::Removed => Some("is removed".into()),
         other => Some(format!("{other:?}")),
     };
+
     if let Some(line) = line {
         trace.say(id, line);
     }

@@ -81,15 +81,18 @@ impl World {
             "join" => self.join(args.number()?, args.number()?)?,
             "auto" => self.auto = args.flag()?,
             "detail" => self.env.trace.detail = args.flag()?,
+
             "run" => self.run(args.optional()?.unwrap_or(1)),
             "settle" => self.settle(),
             "work" if args.is_empty() || args.keyword("all") => self.work(),
+
             "net" => self.show_net(),
             "resume" => self.env.net.resume(),
             "heal" if args.is_empty() => self.env.net.heal(None),
             "deliver" | "drop" | "duplicate" | "delay" | "overtake" | "cut" | "heal" => {
                 self.link_command(verb, args)?;
             }
+
             "tick" | "persist" | "sync" | "report" | "apply" | "crash" => {
                 let ids = args.nodes(self.cluster.running())?;
                 let together = verb == "report" && args.keyword("together");
@@ -112,6 +115,7 @@ impl World {
                     }
                 }
             }
+
             "restart" | "log" | "disk" | "state" | "status" | "held" => {
                 for id in args.nodes(self.cluster.ids())? {
                     match verb {
@@ -125,6 +129,7 @@ impl World {
                     }
                 }
             }
+
             _ => self.node_command(verb, args.number()?, args)?,
         }
         Ok(())
@@ -157,6 +162,7 @@ impl World {
                 let line = self.hand_over(id).map(|to| format!("hands over to {to}"));
                 self.env.trace.say(id, line.as_deref().unwrap_or("has nobody to hand over to"));
             }
+
             "propose" => self.propose(id, &args.all(), None),
             "propose-in-term" => {
                 let term = args.number()?;
@@ -167,6 +173,7 @@ impl World {
             "leave-joint" => self.change(id, ChangeEntry::leave_joint()),
             "read" => self.read(id),
             "confirm" => self.confirm_leadership(id),
+
             "unreachable" => {
                 let peer = args.number()?;
                 self.act(id, |node| node.unreachable(peer));
@@ -177,6 +184,7 @@ impl World {
                     self.env.trace.say(id, format!("log begins after {index}"));
                 }
             }
+
             "stall" => {
                 let is_stalled = args.flag()?;
                 self.act(id, |node| node.core.handle_disk_stall(is_stalled));
@@ -199,6 +207,7 @@ impl World {
                 "discard" => self.rescue(id, UncommittedTail::Discard),
                 other => return Err(format!("`{other}`: keep or discard the tail?")),
             },
+
             "progress" => self.show_progress(id),
             other => return Err(format!("`{other}` is no command")),
         }
@@ -236,6 +245,7 @@ impl World {
                 })
             }
         };
+
         self.report_lost_snapshots();
         if is_done { Ok(()) } else { Err(format!("there is no such packet to {verb}")) }
     }

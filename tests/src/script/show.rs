@@ -51,6 +51,7 @@ impl World {
             status.last_index,
             text::ids(&status.voters)
         );
+
         for (what, ids) in [("outgoing", &status.voters_outgoing), ("learners", &status.learners)] {
             if !ids.is_empty() {
                 line += &format!(" {what} {}", text::ids(ids));
@@ -68,6 +69,7 @@ impl World {
         if node.core.is_removed() {
             line += " removed";
         }
+
         self.env.trace.say(id, line);
     }
 

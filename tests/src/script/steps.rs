@@ -228,6 +228,7 @@ impl World {
                 }
                 _ => {}
             }
+
             let refusal = |error| format!("refuses {label} of {from}: {error}");
             match &stepped {
                 Ok(()) => {}
@@ -241,6 +242,7 @@ impl World {
             }
             Ok(stepped)
         });
+
         stepped.is_some_and(|stepped| is_accepted(&stepped))
     }
 }

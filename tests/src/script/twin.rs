@@ -81,6 +81,7 @@ impl Twin {
             if installed > 0 {
                 store.apply_snapshot(snapshot).expect("raft-rs restores what is ahead");
             }
+
             let entries = ready.take_entries();
             let overlap = should_wait_wal_sync(&entries, ready.committed_entries());
             assert!(!overlap, "raft 0.7 commits what is still to be written");
@@ -89,6 +90,7 @@ impl Twin {
                 store.set_hardstate(hard_state.clone());
             }
             drop(store);
+
             all.append(&mut ready.take_committed_entries());
             let mut light = self.raw.advance_append(ready);
             if let Some(commit) = light.commit_index() {
@@ -247,6 +249,7 @@ impl Twins {
             self.ended(id);
         }
         let Some(twin) = self.twins.get(&id) else { return Ok(()) };
+
         let raft = &twin.raw.raft;
         let vitals = node.core.vitals();
         let matched: BTreeMap<u64, u64> = match raft.state {
@@ -259,12 +262,14 @@ impl Twins {
         let ours = (vitals.term, vitals.role, vitals.leader, last, node.core.matched_peers());
         let log = &raft.raft_log;
         let theirs = (raft.term, raft.state.into(), raft.leader_id, log.last_index(), peers);
+
         if ours != theirs {
             return Err(format!(
                 "term, role, leader, last index and what followers hold are {ours:?}, \
                  in a synchronous loop {theirs:?}"
             ));
         }
+
         let (ours, theirs) = (vitals.commit, log.committed);
         // The core may learn of the twin's commits of an earlier term only when it commits in this term.
         let in_this_term = log.term(theirs).is_ok_and(|term| term == raft.term);
@@ -275,6 +280,7 @@ impl Twins {
         if ours > theirs || (must_be_equal && ours != theirs) {
             return Err(format!("has committed {ours}, a synchronous loop {theirs}"));
         }
+
         self.comparisons.equal += u64::from(leads && must_be_equal);
         self.comparisons.behind += u64::from(ours < theirs);
         Ok(())

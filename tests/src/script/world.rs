@@ -104,10 +104,12 @@ impl World {
     pub(super) fn rescue(&mut self, id: u64, tail: UncommittedTail) {
         let Some(member) = self.cluster.members.get_mut(&id) else { return };
         let kept = (tail == UncommittedTail::Keep).then_some(member.host.store.last_index());
+
         // A rescue commits entries without a quorum. It is rehearsed on a copy, so that the witness knows them in
         // advance.
         let mut rehearsal = member.host.store.crash();
         member.crash(0);
+
         let how = Boot::Standalone(Standalone { tail, keep_cluster_id: false, again: false });
         let seed = fastrand::get_seed(); // so that both draw the same history id
         match with_seeded_ids(|| boot(&mut rehearsal, &member.host.snapshots, &how)) {
@@ -128,6 +130,7 @@ impl World {
             Ok(_) => {}
             Err(error) => return self.env.trace.say(id, format!("does not start: {error}")),
         }
+
         fastrand::seed(seed);
         with_seeded_ids(|| self.start(id, &how));
     }
@@ -242,11 +245,13 @@ impl World {
             })
             .collect();
         let leads = |world: &Self, id| world.cluster.node(id).is_some_and(Node::leads);
+
         self.settle();
         for round in 0..100 {
             if leads(self, id) {
                 return Ok(());
             }
+
             let leader = reachable.iter().copied().find(|other| leads(self, *other));
             let knows_leader = |other: &u64| {
                 self.cluster.node(*other).is_some_and(|node| node.core.vitals().leader != 0)
@@ -260,6 +265,7 @@ impl World {
                     self.tick(*other);
                 }
             }
+
             self.settle();
         }
         Err(format!("{id} is not elected"))

@@ -61,6 +61,7 @@ async fn watch(channel: Channel, shared: &Shared, responses: usize) -> Result<()
     for number in 0..WATCHES {
         create(&requests, shared, number, 0);
     }
+
     let mut request = Request::new(UnboundedReceiverStream::new(receiver));
     // On the smaller side of a partition the stream ends, and another member is tried.
     request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
@@ -68,6 +69,7 @@ async fn watch(channel: Channel, shared: &Shared, responses: usize) -> Result<()
     let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
     let codec = ProstCodec::<pb::WatchRequest, pb::WatchResponse>::default();
     let mut stream = grpc.streaming(request, path, codec).await?.into_inner();
+
     let (mut left, mut again) = (responses + WATCHES, 0);
     while left > 0 && !shared.stop.load(Ordering::Relaxed) {
         let Ok(response) = tokio::time::timeout(PROGRESS_INTERVAL, stream.message()).await else {
@@ -76,6 +78,7 @@ async fn watch(channel: Channel, shared: &Shared, responses: usize) -> Result<()
         };
         left -= 1;
         let next = shared.state.lock().copy.take(response?.ok_or(Disconnect::Lost)?);
+
         if left.is_multiple_of(100) {
             ask(&requests, pb::WatchAsk::Progress(pb::WatchProgressRequest {}));
         }

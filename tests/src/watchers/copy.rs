@@ -133,6 +133,7 @@ impl KeyCopy {
             }
             return Ok(Next::Read);
         }
+
         let number = (response.watch_id - 1) as usize % WATCHES;
         let watch = &mut self.watches[number];
         watch.is_created |= response.created;
@@ -148,6 +149,7 @@ impl KeyCopy {
         if response.canceled {
             return Err(format!("a watch is canceled: {}", response.cancel_reason));
         }
+
         let mut last = watch.next - 1;
         for event in response.events {
             let kv = event.kv.unwrap_or_default();
@@ -155,6 +157,7 @@ impl KeyCopy {
             if revision < last.max(watch.next) {
                 return Err(format!("{key} at {revision} comes again, or after {last}"));
             }
+
             last = revision;
             self.events += 1;
             let before = if event.kind == DELETE {
@@ -163,6 +166,7 @@ impl KeyCopy {
                 let (key, copied) = copied(kv.clone());
                 self.keys.insert(key, copied)
             };
+
             let version = before.map_or(0, |before| before.version);
             let follows =
                 if event.kind == DELETE { version > 0 } else { kv.version == version + 1 };
@@ -173,6 +177,7 @@ impl KeyCopy {
                 ));
             }
         }
+
         let has_events = last >= watch.next;
         if has_events {
             watch.next = if self.trusts_headers { reached } else { last } + 1;

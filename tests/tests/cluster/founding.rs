@@ -95,6 +95,7 @@ fn a_new_cluster_takes_the_place_of_an_old_one_once_its_last_machine_is_replaced
             };
             (0..3).try_for_each(knows_all)
         })?;
+
         for member in &mut cluster.members[..2] {
             replace(member)?;
             member.process()?.wait_for_log("not replaced yet", SOON)?;
@@ -102,12 +103,14 @@ fn a_new_cluster_takes_the_place_of_an_old_one_once_its_last_machine_is_replaced
         for member in &cluster.members[..2] {
             assert!(!member.flags.data_dir.exists(), "M1: founded beside the old cluster");
         }
+
         // The last member with the data takes the others neither for its peers nor for the true cluster.
         let survivor = &mut cluster.members[2];
         survivor.kill();
         survivor.spawn()?;
         let ended = survivor.process()?.wait(std::time::Duration::from_secs(3));
         assert!(ended.is_err(), "M1: {}", survivor.log_text());
+
         replace(survivor)?;
         for member in &mut cluster.members {
             member.wait_healthy(SOON)?;

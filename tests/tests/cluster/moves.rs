@@ -56,18 +56,22 @@ fn a_replay_dials_no_url_that_the_log_replaces_or_removes_later() {
         }
         let id = client.status()?.id;
         client.member_update(id, &first.flags.peer_url())?;
+
         let mut second = joiner(scratch, &cluster, "second")?;
         without_dials(old_port, || {
             accepted("the addition", || client.member_add(&second.flags.peer_url(), false))?;
             second.start()?;
             second.start()?;
+
             put_eventually(&client, "k", "after", SOON)?;
             has_applied(&second.client()?, "k", "after")?;
+
             eventually("the removal", SOON, || {
                 let _ = client.member_remove(id); // the answer may be lost with the member
                 (second.client().ok()?.members().ok()?.len() == 1).then_some(())
             })?;
             put_eventually(&second.client()?, "k", "alone", SOON)?;
+
             second.kill();
             cluster.members[0].kill();
             without_dials(cluster.members[0].flags.peer_port, || second.start())

@@ -59,6 +59,7 @@ fn three_members_start_as_the_documentation_says() {
             .into_iter()
             .collect();
         lines.push(command("oarlock --name m4")?);
+
         let mut members = Vec::new();
         for line in lines {
             let line = on_free_ports(&line, &mut ports)?.replace("$peers", &peers);
@@ -68,6 +69,7 @@ fn three_members_start_as_the_documentation_says() {
             command.current_dir(scratch.path()).args(&args);
             members.push((name, command));
         }
+
         let (fourth_name, mut fourth) = members.pop().expect("four");
         let mut processes = Vec::new();
         for (name, mut command) in members {
@@ -77,15 +79,18 @@ fn three_members_start_as_the_documentation_says() {
                 &scratch.path().join(format!("{name}.log")),
             )?);
         }
+
         let client = |port: &str| Client::new(&format!("http://127.0.0.1:{}", ports[port]), SOON);
         let first = client("12379")?;
         put_eventually(&first, "boat", "oarlock", SOON)
             .map_err(|failure| processes[0].failure(&failure.to_string()))?;
+
         let added = first.member_add(&format!("http://127.0.0.1:{}", ports["42380"]), true)?;
         let log = scratch.path().join(format!("{fourth_name}.log"));
         processes.push(Process::spawn(&fourth_name, &mut fourth, &log)?);
         eventually("the promotion", SOON, || first.member_promote(added).ok())
             .map_err(|failure| processes[3].failure(&failure.to_string()))?;
+
         let fourth = client("42379")?;
         let found =
             eventually("a read through the fourth", SOON, || fourth.get("boat").ok().flatten())?;

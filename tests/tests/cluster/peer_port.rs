@@ -12,6 +12,11 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// What a member sends first: the protocol's name and version.
+const PREFACE: &[u8] = b"OARLOCK\x01";
+
+const START_OF_TLS_CLIENT_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
+
 /// Sends `bytes` and waits until the other side hangs up.
 fn send(port: u16, bytes: &[u8]) -> Outcome {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
@@ -35,11 +40,12 @@ fn garbage_is_refused_counted_and_hurts_nobody() {
         let noise: Vec<u8> = (0..4096).map(|_| rng.u8(..)).collect();
         let inputs: [&[u8]; 5] = [
             b"GET /raft HTTP/1.1\r\nHost: x\r\n\r\n",
-            b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
+            START_OF_TLS_CLIENT_HELLO,
             &[0xff; 4096],
             &[0; 4096],
             &noise,
         ];
+
         let log_before = cluster.members[0].log_text().lines().count();
         for _ in 0..10 {
             for input in inputs {
@@ -51,11 +57,13 @@ fn garbage_is_refused_counted_and_hurts_nobody() {
                 })?;
             }
         }
+
         let faults = cluster.members[0].metric("oarlock_network_faults_total").unwrap_or(0.0);
         let refused = cluster.members[0].metric("oarlock_network_refused_total").unwrap_or(0.0);
         assert!(faults + refused >= 50.0, "{faults} faults and {refused} refusals of 50");
         let lines = cluster.members[0].log_text().lines().count() - log_before;
         assert!(lines < 20, "50 strangers, {lines} lines of log");
+
         assert!(cluster.members[0].process()?.ended().is_none());
         cluster.client(0)?.put("k", "v")?;
         Ok(())
@@ -73,7 +81,7 @@ fn an_oversize_frame_takes_no_memory() {
         let streams: Vec<TcpStream> = (0..32)
             .map(|_| {
                 let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-                stream.write_all(b"OARLOCK\x01")?;
+                stream.write_all(PREFACE)?;
                 // A frame header (docs/internals/formats/protocol.md): checksum, length, kind Hello, length of the
                 // head, no payloads.
                 stream.write_all(&[

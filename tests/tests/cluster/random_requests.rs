@@ -30,8 +30,10 @@ fn members_live_through_whatever_is_accepted_and_agree() {
     scenario("random requests", |scratch| {
         let seed = oarlock_tests::seeds::first().unwrap_or_else(|| fastrand::u64(..1 << 32));
         eprintln!("OARLOCK_SEED={seed}");
+
         // Frequent snapshots, so that the test also covers them and their restores.
         let mut cluster = Cluster::start_with(scratch, 3, &["--snapshot-count", "200"])?;
+
         let (wanted, accepted, refused) = (wanted(), AtomicUsize::new(0), AtomicUsize::new(0));
         let begun = Instant::now();
         thread::scope(|scope| {
@@ -53,9 +55,11 @@ fn members_live_through_whatever_is_accepted_and_agree() {
             });
             clients.collect::<Outcome<Vec<_>>>().map(drop)
         })?;
+
         let (accepted, refused) = (accepted.into_inner(), refused.into_inner());
         eprintln!("{accepted} accepted, {refused} refused in {:?}", begun.elapsed());
         assert!(accepted >= wanted, "{accepted} accepted, {refused} refused");
+
         for restarted in [false, true] {
             let ports: Vec<u16> =
                 cluster.members.iter().map(|member| member.flags.client_port).collect();
@@ -67,6 +71,7 @@ fn members_live_through_whatever_is_accepted_and_agree() {
             for member in &mut cluster.members {
                 assert!(member.process()?.ended().is_none(), "{}", member.log_text());
             }
+
             if !restarted {
                 // The logs must be readable after a restart.
                 for member in &mut cluster.members {

@@ -76,6 +76,7 @@ fn check(events: &[Event], marker: &[u8]) -> Result<(), String> {
         let found = events[from..].iter().position(wanted).map(|at| from + at);
         found.ok_or_else(|| format!("{}: no {what}", String::from_utf8_lossy(marker)))
     };
+
     let request = find(0, "request", &|event| {
         matches!(event, Event::End { call, bytes, .. }
             if matches!(call.as_str(), "read" | "recvfrom" | "readv" | "recvmsg") && holds(bytes, marker))
@@ -83,11 +84,13 @@ fn check(events: &[Event], marker: &[u8]) -> Result<(), String> {
     let Event::End { fd: client, .. } = &events[request] else {
         return Err("not an end".to_owned());
     };
+
     let written = find(request, "write to the log", &|event| {
         matches!(event, Event::End { call, fd, bytes, ok: true }
             if call.starts_with("pwrite") && fd != client && holds(bytes, marker))
     })?;
     let Event::End { fd: log, .. } = &events[written] else { return Err("not an end".to_owned()) };
+
     let begun = find(
         written,
         "begin of a sync",
@@ -98,11 +101,13 @@ fn check(events: &[Event], marker: &[u8]) -> Result<(), String> {
         "end of a sync",
         &|event| matches!(event, Event::End { call, fd, ok: true, .. } if call == "fdatasync" && fd == log),
     )?;
+
     let answer = find(request, "answer", &|event| {
         matches!(event, Event::Begin { call, fd, bytes }
             if matches!(call.as_str(), "write" | "writev" | "sendto" | "sendmsg") && fd == client
                 && holds_data_frame(bytes))
     })?;
+
     if synced < answer {
         Ok(())
     } else {
@@ -119,6 +124,7 @@ fn the_sync_that_covers_a_write_ends_before_its_answer_begins() {
     scenario("strace", |scratch| {
         let flags = Flags::new(scratch.path(), "m1")?;
         let trace = scratch.path().join("trace");
+
         let server = flags.command(&server_binary()?);
         let mut command = Command::new(strace);
         // -D: the server is our child, the tracer its grandchild; so the kill on drop reaches the server itself.
@@ -133,18 +139,22 @@ fn the_sync_that_covers_a_write_ends_before_its_answer_begins() {
             };
         }
         command.arg(server.get_program()).args(server.get_args());
+
         let mut process = Process::spawn("m1", &mut command, &scratch.path().join("m1.log"))?;
         let client = Client::new(&flags.client_url(), SOON)?;
         eventually("the first write", SOON, || client.put("ready", "x").ok())
             .map_err(|failure| process.failure(&failure.to_string()))?;
+
         let markers: Vec<String> =
             (0..25).map(|number| format!("marker-{number:03}-of-this-write")).collect();
         for marker in &markers {
             client.put("k", marker)?;
         }
         has_applied(&client, "k", &markers[24])?;
+
         process.terminate()?;
         process.wait(SOON)?;
+
         let events = parse(&fs::read_to_string(&trace)?);
         let wrong: Vec<String> =
             markers.iter().filter_map(|marker| check(&events, marker.as_bytes()).err()).collect();

@@ -92,6 +92,7 @@ fn a_leader_that_is_asked_to_stop_hands_over_first() {
         let leader = cluster.leader(SOON)?;
         let survivor = cluster.client((leader + 1) % 3)?;
         survivor.put("k", "1")?;
+
         let process = cluster.members[leader].process()?;
         let is_over = AtomicBool::new(false);
         let mut stop = || {
@@ -99,6 +100,7 @@ fn a_leader_that_is_asked_to_stop_hands_over_first() {
             assert_eq!(process.wait(SOON)?.code(), Some(0));
             put_eventually(&survivor, "k", "2", SOON)
         };
+
         let stopped = std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {
@@ -115,6 +117,7 @@ fn a_leader_that_is_asked_to_stop_hands_over_first() {
         });
         cluster.members[leader].kill(); // forget the process
         stopped?;
+
         let log = cluster.members[leader].log_text();
         let (_, stop) = log.split_once("before stopping").expect("the hand-over begins");
         assert!(stop.contains("is Follower in term"), "it stopped as the leader: {stop}");

@@ -157,14 +157,17 @@ fn revoke(mut root: Administrator, progress: &Progress) -> Outcome<Vec<Ban>> {
             ),
             _ => (DeleteUser(user), vec![AddUser(user)], GrantRole(user)),
         };
+
         progress.wait_for("writes with the right", &progress.acked[at], 6)?;
         // The revision in the answer also shows writes that slip in between the revocation and the fence.
         let first = (root.change(revocation)? + 1).min(root.fence()?);
         for change in between {
             root.change(change)?;
         }
+
         progress.wait_for("denials without the right", &progress.denied[at], 3)?;
         bans.push(Ban { user, revisions: first..=root.fence()? });
+
         root.change(grant)?;
         progress.revocations.fetch_add(1, Relaxed);
     }
@@ -188,6 +191,7 @@ fn kill(
         root.change(RevokePermission(PROBE, &old))?;
         root.change(GrantPermission(PROBE, &new))
     };
+
     progress.wait_for("revocations", &progress.revocations, WAYS + 1)?;
     let leader = cluster.leader(SOON)?;
     match round % 3 {
@@ -201,6 +205,7 @@ fn kill(
                 let has_two = || (taken(at).ok()? >= before + 2.0).then_some(());
                 eventually("two more snapshots", SOON, has_two)?;
             }
+
             let member = &mut cluster.members[away];
             member.start()?;
             eventually("a snapshot to be installed", SOON, || {
@@ -220,6 +225,7 @@ fn kill(
             cluster.start_all()?;
         }
     }
+
     for member in &cluster.members {
         let client = client_of(PROBE, member)?;
         for (KeyRange { key, .. }, has_right) in [(&new, true), (&old, false)] {
@@ -236,6 +242,7 @@ fn kill(
             assert_eq!(verdicts, [has_right; 2], "round {round}: {key} at {}", member.flags.name);
         }
     }
+
     progress.wait_for("revocations", &progress.revocations, 2)
 }
 

@@ -34,15 +34,18 @@ fn fill(server: &Etcd) -> Outcome<Store> {
         store.apply(&op, Answer::Unwanted).unwrap_or_else(|error| panic!("{op:?}: {error}"));
         Ok(store.revision())
     };
+
     for id in 1..=LEASES {
         change(Op::Grant(Grant { id, ttl: 100_000 + id }))?;
     }
+
     let put = |number: u32, round: u32| PutRequest {
         key: format!("key {number:06}").into(),
         value: vec![b'a' + round as u8; number as usize % 50].into(),
         lease: if number.is_multiple_of(7) { i64::from(number) % LEASES + 1 } else { 0 },
         ..Default::default()
     };
+
     let mut middle = 0;
     for round in 0..3 {
         let numbers: Vec<_> = (0..keys()).filter(|number| round == 0 || number % 2 == 0).collect();

@@ -130,6 +130,7 @@ impl Etcd {
     /// Asks for the change `op`.
     pub(crate) fn change(&self, op: &Op) -> Answer<Reply> {
         let done = |answer: OnlyHeader| Reply::Done(answer.header.unwrap_or_default().revision);
+
         let reply = match op {
             Op::Put(put) => self.call("/etcdserverpb.KV/Put", put)?.map(Reply::Put),
             Op::DeleteRange(delete) => {
@@ -159,6 +160,7 @@ impl Etcd {
                 })
             }
         };
+
         Ok(reply.map(|reply| normalized(op, reply)))
     }
 

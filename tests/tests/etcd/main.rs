@@ -98,6 +98,7 @@ fn request(rng: &mut Rng, store: &Store) -> Op {
         // Some are refused by the checks before the log.
         let random = if rng.bool() { random::command } else { random::request };
         let mut op = random(rng, store.revision());
+
         match &mut op {
             // Leases must not expire during the test.
             Op::Grant(grant) => (grant.id, grant.ttl) = (grant.id.max(1), grant.ttl + 100_000),
@@ -119,6 +120,7 @@ fn request(rng: &mut Rng, store: &Store) -> Op {
             }
             _ => {}
         }
+
         if rng.u8(..20) == 0 {
             make_invalid(rng, &mut op);
         }

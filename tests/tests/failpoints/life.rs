@@ -124,6 +124,7 @@ impl FailpointCluster {
         } else {
             set_point(self.cluster.members[victim].process()?, &set)?;
         }
+
         let deadline = Instant::now() + SOON;
         loop {
             match point.trigger {
@@ -137,6 +138,7 @@ impl FailpointCluster {
                 Trigger::Install => self.fall_behind(victim)?,
                 Trigger::Change => self.change_members(victim)?,
             }
+
             let process = self.cluster.members[victim].process()?;
             if let Ok(status) = eventually("its end", RETRIGGER_AFTER, || process.ended()) {
                 return Ok(status);

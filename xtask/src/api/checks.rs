@@ -49,6 +49,7 @@ pub(super) fn all(docs: &Docs) -> BTreeSet<Check> {
             }
         }
     }
+
     let crates = docs.crates.iter().filter(|(name, _)| docs.covers(name));
     for (krate, item) in crates.flat_map(|(_, it)| it.index.values().map(move |item| (it, item))) {
         let spell = Speller::new(docs, krate);
@@ -62,6 +63,7 @@ pub(super) fn all(docs: &Docs) -> BTreeSet<Check> {
             Writer { spell, subject: &this, checks: &checks }.implementation(block);
         }
     }
+
     let mut checks: BTreeSet<Check> = checks.into_inner();
     checks.retain(|check| !is_unstable(&check.code) && !is_unstable(&check.bound));
     checks
@@ -93,6 +95,7 @@ impl<'a> Writer<'a> {
                 let body = format!("is::<&{}>(&{path})", self.spell.ty(&inner.type_));
                 self.push("statics", function(&none, "()", &body));
             }
+
             ItemEnum::TypeAlias(alias) => {
                 let mut params = self.generic_type(&alias.generics);
                 let ty = self.spell.ty(&alias.type_);
@@ -105,6 +108,7 @@ impl<'a> Writer<'a> {
                 let own = format!("{path}{}", params.list());
                 self.same_type("aliases", &params, &own, &ty);
             }
+
             ItemEnum::Struct(inner) => {
                 let fields = match &inner.kind {
                     StructKind::Unit => Fields::Unit,
@@ -117,6 +121,7 @@ impl<'a> Writer<'a> {
             }
             ItemEnum::Enum(inner) => self.variants(item, inner),
             ItemEnum::Trait(inner) => self.trait_(inner),
+
             other => drop(self.spell.docs.fault((path, other))),
         }
     }
@@ -180,6 +185,7 @@ impl<'a> Writer<'a> {
             Fields::Tuple(ids) => (ids.iter().flatten().collect(), ids.contains(&None)),
             Fields::Named(ids, has_private) => (ids.iter().collect(), *has_private),
         };
+
         let mut values = Vec::new();
         for (name, field) in self.items(ids) {
             let ItemEnum::StructField(ty) = field else { unreachable!("a field is a field") };
@@ -188,6 +194,7 @@ impl<'a> Writer<'a> {
             self.push("fields", function(params, &format!("(x: &{owner})"), &body));
             values.push(format!("{name}: any()"));
         }
+
         if !has_private && is_exhaustive(item) {
             let literal = match fields {
                 Fields::Unit => path.to_owned(),
@@ -202,6 +209,7 @@ impl<'a> Writer<'a> {
         let params = self.generic_type(&inner.generics);
         let (mut arms, mut values, mut next) = (Vec::new(), Vec::new(), 0_i128);
         let mut can_be_cast = true;
+
         for item in inner.variants.iter().map(|id| &self.spell.krate.index[id]) {
             let ItemEnum::Variant(variant) = &item.inner else { unreachable!("a variant is one") };
             let path = format!("{}::{}", self.subject, name(item));
@@ -212,8 +220,10 @@ impl<'a> Writer<'a> {
                     Fields::Named(fields, *has_stripped_fields)
                 }
             };
+
             self.push("variants", format!("use {path} as _;"));
             self.fields(item, &path, &params, &fields);
+
             can_be_cast &= matches!(fields, Fields::Unit) && is_exhaustive(item);
             if let Some(discriminant) = &variant.discriminant {
                 next = discriminant.value.parse().expect("rustdoc writes a decimal number");
@@ -222,9 +232,11 @@ impl<'a> Writer<'a> {
             arms.push(format!("{path} {{ .. }} => {{}}"));
             next += 1;
         }
+
         for value in values.into_iter().filter(|_| can_be_cast) {
             self.push("discriminants", value);
         }
+
         if is_exhaustive(item) {
             let signature = format!("(x: {}{})", self.subject, params.list());
             let body = format!("match x {{ {} }}", arms.join(" "));
@@ -238,10 +250,12 @@ impl<'a> Writer<'a> {
         if header.is_unsafe {
             self.spell.docs.fault((path, "is unsafe"));
         }
+
         let own = self.spell.params(generics);
         let turbofish = if own.types.is_empty() { "" } else { "::" };
         let path = format!("{path}{turbofish}{}", angled(&own.types));
         let params = RefCell::new(outer.clone().and(own));
+
         // Outside an `impl`, the result does not borrow from `&self` unless the lifetime has a name.
         let borrows_self = matches!(
             sig.inputs.first(),
@@ -256,13 +270,16 @@ impl<'a> Writer<'a> {
         });
         let inputs: Vec<_> = inputs.collect();
         let params = with_elided(params.into_inner(), &inputs.concat());
+
         let names: Vec<_> = (0..inputs.len()).map(|place| format!("a{place}")).collect();
         let arguments = names.iter().zip(&inputs).map(|(name, ty)| format!("{name}: {ty}"));
         let signature = format!("({}){output}", arguments.collect::<Vec<_>>().join(", "));
         let call = format!("{path}({})", names.join(", "));
+
         if header.is_const {
             self.push("const fns", format!("const {}", function(&params, &signature, &call)));
         }
+
         // A function pointer has the exact signature, but cannot spell an opaque result.
         let check = if header.is_async {
             format!("async {}", function(&params, &signature, &format!("{call}.await")))
@@ -284,9 +301,11 @@ impl<'a> Writer<'a> {
             }
             return;
         };
+
         if NOT_HELD.iter().any(|name| of.path.rsplit("::").next() == Some(name)) {
             return;
         }
+
         let types = items.iter().filter_map(|(name, item)| match item {
             ItemEnum::AssocType { type_: Some(ty), .. } => Some((name.as_str(), ty)),
             _ => None,
@@ -296,12 +315,14 @@ impl<'a> Writer<'a> {
         let bindings = types.iter().map(|(name, ty)| format!("{name} = {}", spell.ty(ty)));
         let bound = spell.path(of, &bindings.collect::<Vec<_>>());
         let mut params = with_elided(spell.params(&block.generics), &format!("{this} {bound}"));
+
         // Rustdoc's implementations of auto traits take the bounds of the type for granted.
         if let (true, Type::ResolvedPath(ty)) = (block.is_synthetic, &block.for_)
             && let Some(generics) = generics_of_type(&spell.krate.index[&ty.id])
         {
             params.predicates.extend(spell.params(generics).predicates);
         }
+
         let (subject, code) = (this.to_owned(), implements(&params, this));
         self.checks.borrow_mut().insert(Check { subject, code, bound, kind: "implementations" });
     }
@@ -325,12 +346,14 @@ impl<'a> Writer<'a> {
             "Z",
             &format!("{}{bound}", if inner.is_dyn_compatible { "?Sized + " } else { "" }),
         );
+
         if !inner.bounds.is_empty() {
             self.push(
                 "bounds",
                 implements(&params, "Z").replace(BOUNDS, &spell.bounds(&inner.bounds)),
             );
         }
+
         for (name, item) in self.items(&inner.items) {
             let path = format!("<Z as {bound}>::{name}");
             match item {
@@ -344,6 +367,7 @@ impl<'a> Writer<'a> {
                 _ => Writer { spell, ..self }.associated(&path, &params, item),
             }
         }
+
         if inner.is_dyn_compatible {
             self.trait_object(inner, own);
         }
@@ -380,6 +404,7 @@ impl<'a> Writer<'a> {
         let (mut unknown, mut items) = (vec!["Z".to_owned()], Vec::new());
         params.add("Z", "");
         params.bound("Self", &spell.bounds(&inner.bounds));
+
         for (name, item) in self.items(&inner.items) {
             match item {
                 ItemEnum::AssocType { bounds, .. } => {
@@ -409,6 +434,7 @@ impl<'a> Writer<'a> {
                 other => drop(spell.docs.fault(other)),
             }
         }
+
         let (list, clause, unknown) = (params.list(), params.clause(), unknown.join(", "));
         let block =
             format!("impl{list} {bound} for S<{unknown}>{clause} {{ {} }}", items.join(" "));

@@ -49,6 +49,7 @@ impl Docs {
         tree.args(["tree", "--locked", "--edges", "normal", "--prefix", "none", "--no-dedupe"]);
         tree.args(["--format", "{lib} {f}"]).args(&selection);
         let tree = sh::capture(&mut tree)?;
+
         // The JSON is kept beside the sources, since a commit does not change.
         let files = tree.lines().filter(|line| line.starts_with("oarlock_")).map(|line| {
             let (library, features) = line.split_once(' ').unwrap_or((line, ""));
@@ -56,20 +57,24 @@ impl Docs {
         });
         let files = BTreeMap::from_iter(files);
         write_missing(sources, &selection, &files)?;
+
         let mut crates = BTreeMap::new();
         for (library, file) in files {
             crates.insert(library.to_owned(), parse(&file)?);
         }
+
         let summaries = crates.values().flat_map(|krate| &krate.paths);
         let local = summaries.filter(|(_, summary)| summary.crate_id == 0);
         let ids = local.map(|(id, summary)| (definition(summary), *id)).collect();
         let name = format!("oarlock_{}", name.replace('-', "_"));
         let mut docs =
             Self { name, crates, paths: HashMap::new(), faults: RefCell::default(), ids };
+
         let mut paths = HashMap::new();
         for (name, krate) in &docs.crates {
             docs.walk(krate, &krate.index[&krate.root], name, &mut paths);
         }
+
         for ((defined, _), paths) in &mut paths {
             paths.sort_by_key(|path| {
                 let elsewhere = [facade(&defined[0]), &defined[0]].map(|it| !path.starts_with(it));
@@ -116,6 +121,7 @@ impl Docs {
         let ItemEnum::Module(module) = &module.inner else {
             return drop(self.fault((prefix, "a glob of something else than a module")));
         };
+
         for item in module.items.iter().map(|id| &krate.index[id]) {
             let (id, name) = match &item.inner {
                 ItemEnum::Use(import) => (import.id, (!import.is_glob).then_some(&import.name)),
@@ -124,6 +130,7 @@ impl Docs {
             let defined = id.and_then(|id| krate.paths.get(&id)).map(definition);
             let local = id.and_then(|id| krate.index.get(&id)).map(|item| (krate, item));
             let target = local.or_else(|| self.item(defined.as_ref()?));
+
             match (name, defined, target) {
                 (None, _, Some((krate, module))) => self.walk(krate, module, prefix, paths),
                 (Some(name), Some(defined), _) => {

@@ -78,6 +78,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let [commit] = args else { return Err("usage: cargo xtask api COMMIT".to_owned()) };
     let root = sh::root();
     let sources = upgrade::unpack(&root, commit)?;
+
     let mut faults = BTreeSet::new();
     let mut files = Vec::new();
     for (name, sets) in CRATES {
@@ -90,15 +91,18 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
             faults.extend(docs.faults.take());
         }
         println!("{name}: {}", census(occurrences.keys()));
+
         let mut gated: BTreeMap<String, Vec<Check>> = BTreeMap::new();
         for (check, present) in occurrences {
             let gate = gate(name, sets, &present)
                 .ok_or_else(|| format!("no gate selects {present:?}, for {}", check.code))?;
             gated.entry(gate).or_default().push(check);
         }
+
         let file = format!("tests/api/src/{}.rs", name.replace('-', "_"));
         files.push((root.join(file), module(commit, &gated)));
     }
+
     if !faults.is_empty() {
         return Err(format!("cannot spell:\n{}", Vec::from_iter(faults).join("\n")));
     }

@@ -112,6 +112,7 @@ impl<'a> Speller<'a> {
             Type::Generic(name) => name.clone(),
             Type::Primitive(name) if name == "never" => "!".to_owned(),
             Type::Primitive(name) => name.clone(),
+
             Type::Tuple(types) if types.len() == 1 => format!("({},)", self.ty(&types[0])),
             Type::Tuple(types) => format!("({})", self.types(types)),
             Type::Slice(ty) => format!("[{}]", self.ty(ty)),
@@ -123,6 +124,7 @@ impl<'a> Speller<'a> {
                 let is_sum = matches!(**type_, Type::DynTrait(_) | Type::ImplTrait(_));
                 format!("&{lifetime}{mutable}{}", if is_sum { format!("({ty})") } else { ty })
             }
+
             Type::DynTrait(object) => {
                 let traits = object.traits.iter();
                 let traits =
@@ -142,6 +144,7 @@ impl<'a> Speller<'a> {
                 let call = self.call(inputs, pointer.sig.output.as_ref());
                 format!("{}fn{call}", binder(&pointer.generic_params))
             }
+
             Type::QualifiedPath { name, args: None, self_type, trait_: Some(of) } => {
                 let is_own = matches!(&**self_type, Type::Generic(name) if name == "Self");
                 if let Some((_, ty)) = self.associated.iter().find(|it| is_own && it.0 == name) {
@@ -156,6 +159,7 @@ impl<'a> Speller<'a> {
                     None => format!("{}::{name}", self.ty(self_type)),
                 }
             }
+
             _ => self.docs.fault(ty),
         }
     }
@@ -202,6 +206,7 @@ impl<'a> Speller<'a> {
                 GenericParamDefKind::Const { .. } => drop(self.docs.fault(kind)),
             }
         }
+
         for predicate in &generics.where_predicates {
             match predicate {
                 WherePredicate::BoundPredicate { type_, bounds, generic_params } => {

@@ -20,6 +20,7 @@ const MEMBERS: i32 = 2;
 pub(super) fn keep_shapes(files: &mut FileDescriptorSet) {
     for file in &mut files.file {
         let comments = &mut file.source_code_info.get_or_insert_default().location;
+
         for (name, last) in GROWN_MESSAGES {
             let Some(at) = file.message_type.iter().position(|it| it.name() == name) else {
                 continue;
@@ -27,6 +28,7 @@ pub(super) fn keep_shapes(files: &mut FileDescriptorSet) {
             let (name, twin_at) = (Some(format!("Full{name}")), file.message_type.len() as i32);
             file.message_type.push(DescriptorProto { name, ..file.message_type[at].clone() });
             file.message_type[at].field.retain(|field| field.number() <= last);
+
             let own = comments.iter().filter(|it| it.path.starts_with(&[MESSAGES, at as i32]));
             let mut copies: Vec<_> = own.cloned().collect();
             for copy in &mut copies {
@@ -34,6 +36,7 @@ pub(super) fn keep_shapes(files: &mut FileDescriptorSet) {
             }
             comments.extend(copies);
         }
+
         for (at, service) in (0..).zip(&mut file.service) {
             while let Some(later) =
                 service.method.iter().position(|it| LATER_METHODS.contains(&it.name()))

@@ -72,6 +72,7 @@ pub(super) fn boundaries(root: &Path) -> Report {
             ));
         }
     }
+
     for layer in LAYERS {
         let package = format!("oarlock-{}", layer.name);
         let mut check = |features, forbidden: &[String]| {

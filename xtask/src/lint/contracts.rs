@@ -45,6 +45,7 @@ pub(super) fn contracts(root: &Path) -> Report {
     let Some(contracts) = report.check(list) else { return report };
     let Some(files) = report.check(sh::tracked(root)) else { return report };
     let bugs = report.check(planted::read(root)).unwrap_or_default();
+
     let mut defined = Defined::default();
     let mut pages = Vec::new();
     for file in &files {
@@ -60,6 +61,7 @@ pub(super) fn contracts(root: &Path) -> Report {
             }
         }
     }
+
     report.faults.extend(heading_faults(&pages.join("\n"), &contracts));
     report.faults.extend(numbering_faults(&contracts));
     report.faults.extend(reference_faults(&contracts, &defined));

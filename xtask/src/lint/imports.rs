@@ -24,6 +24,7 @@ pub(super) fn imports(root: &Path) -> Report {
                 let Some(circle) = circle(&graph, start).filter(|_| !named.contains(&start)) else {
                     continue;
                 };
+
                 let arrows = circle.windows(2).map(|pair| {
                     format!(
                         "\n  {} -> {}: {}",
@@ -125,16 +126,19 @@ impl<'a> Names<'a> {
                 module.items.iter().partition(|item| item.has("pub") && item.has("use"));
             let code: Vec<_> =
                 code.iter().flat_map(|item| item.paths()).map(|(path, _)| path).collect();
+
             // A re-export is an import only if the module uses the name too, or if it cannot be followed.
             let exports = exports.iter().flat_map(|item| item.paths());
             let used =
                 exports.filter(|(_, name)| name == "*" || code.iter().any(|path| path[0] == *name));
             let used: Vec<_> = used.map(|(path, _)| path).collect();
+
             for path in code.iter().chain(&used).filter(|path| path.len() > 1) {
                 let Some(to) = self.resolve(from, path) else { continue };
                 if self.0[to].0.file == module.file {
                     continue;
                 }
+
                 let shared = from.iter().zip(to).take_while(|(a, b)| a == b).count();
                 let unit = |path: ModulePath<'a>| &path[..path.len().min(shared + 1)];
                 let arrows =

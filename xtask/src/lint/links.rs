@@ -17,6 +17,7 @@ type Targets<'a> = BTreeMap<&'a Path, Option<BTreeSet<String>>>;
 pub(super) fn links(root: &Path) -> Report {
     let mut report = Report::default();
     let Some(files) = report.check(sh::tracked(root)) else { return report };
+
     let mut targets = Targets::new();
     let mut texts = Vec::new();
     for file in files.iter().filter(|file| root.join(file).exists()) {
@@ -25,6 +26,7 @@ pub(super) fn links(root: &Path) -> Report {
         targets.insert(file, is_page(file).then(|| anchors(&text)));
         texts.push((file, text));
     }
+
     let mut listed = BTreeSet::from([PathBuf::from(SUMMARY)]);
     for (file, text) in &texts {
         for (number, link) in links_in(file, text) {
@@ -35,6 +37,7 @@ pub(super) fn links(root: &Path) -> Report {
             }
         }
     }
+
     for (file, _) in texts {
         if file.starts_with("docs") && is_page(file) && !listed.contains(file) {
             report.fault(format!("{}: list this page in {SUMMARY}", file.display()));

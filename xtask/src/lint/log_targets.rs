@@ -20,11 +20,13 @@ pub(super) fn log_targets(root: &Path) -> Report {
         else {
             continue;
         };
+
         for module in &krate.modules {
             // A crate may have a macro of its own that is called `debug`.
             let paths = module.items.iter().flat_map(Item::paths);
             let of_log: Vec<_> =
                 paths.filter(|(path, _)| path[0] == "log").map(|(_, name)| name).collect();
+
             for call in module.all_items().flat_map(|item| item.tokens.windows(3)) {
                 if !of_log.contains(&call[0].text)
                     || call[1].text != "!"
@@ -32,6 +34,7 @@ pub(super) fn log_targets(root: &Path) -> Report {
                 {
                     continue;
                 }
+
                 let has_target = matches!(&call[2].content[0].tokens[..], [name, colon, value @ ..]
                     if name.text == "target" && colon.text == ":" && begins_with(&krate, value, prefix));
                 if !has_target {

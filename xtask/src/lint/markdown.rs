@@ -94,6 +94,7 @@ pub(super) fn package_faults(root: &Path, readme: &Path, text: &str) -> Vec<Stri
     let mut fault = |number, remedy: &str| {
         faults.push(format!("{}:{number}: {remedy}", readme.display()));
     };
+
     for (number, _, line) in lines(text).filter(|(_, block, _)| *block == Block::Prose) {
         for target in link_targets(line).filter(|target| leaves_package(target)) {
             fault(
@@ -102,6 +103,7 @@ pub(super) fn package_faults(root: &Path, readme: &Path, text: &str) -> Vec<Stri
             );
         }
     }
+
     let lib = read(root, &readme.with_file_name("src/lib.rs")).unwrap_or_default();
     let is_included = lib.contains("include_str!(\"../README.md\")");
     let mut code = lines(text).filter(|(_, block, _)| *block == Block::Rust);

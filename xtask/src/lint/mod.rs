@@ -88,10 +88,12 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
         let names: Vec<_> = CHECKS.iter().map(|(name, _)| *name).collect();
         return Err(format!("no check is called {unknown}; there are: {}", names.join(" ")));
     }
+
     let root = sh::root();
     let is_chosen = |(name, _): &&Check| args.is_empty() || args.iter().any(|arg| arg == name);
     let checks: Vec<_> = CHECKS.iter().filter(is_chosen).collect();
     let reports = side_by_side(&checks, |check| run_check(check, &root));
+
     let mut failed = Vec::new();
     let mut skipped = Vec::new();
     for ((name, _), report) in checks.into_iter().zip(reports) {
@@ -100,12 +102,14 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
         }
         skipped.extend(report.skipped);
     }
+
     for skip in &skipped {
         println!("skipped: {skip}");
     }
     if !skipped.is_empty() && sh::forbids_skips() {
         failed.push("skips (OARLOCK_REQUIRE=all)");
     }
+
     if failed.is_empty() {
         println!("lint: all checks passed, {} skipped", skipped.len());
         Ok(())

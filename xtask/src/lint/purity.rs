@@ -79,6 +79,7 @@ pub(super) fn purity(root: &Path) -> Report {
             report.fault(format!("crates/{name}: no source found; did it move?"));
             continue;
         };
+
         for module in &krate.modules {
             let paths =
                 module.items.iter().flat_map(Item::paths).filter(|(path, _)| forbidden(path));
@@ -88,6 +89,7 @@ pub(super) fn purity(root: &Path) -> Report {
                 if exceptions.any(|(_, only)| only.is_none_or(|only| only == path)) {
                     continue;
                 }
+
                 let file = module.file.display();
                 report.fault(format!(
                     "{file}: pure code must not name `{path}`: take it as an argument instead"

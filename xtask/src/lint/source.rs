@@ -119,11 +119,13 @@ impl Reader<'_> {
                 is_published: module.is_published && item.is_pub() && !item.is_hidden(),
                 items: Vec::new(),
             };
+
             if let Some(body) = item.tokens.last_mut().filter(|token| token.text == "{") {
                 child.items = std::mem::take(&mut body.content);
                 self.add(child, &child_folder)?;
                 continue;
             }
+
             let given = item.attributes.iter().find_map(|a| a.text.strip_prefix("path="));
             child.file = match given {
                 Some(path) => module.file.with_file_name(path.trim_matches('"')),
@@ -146,6 +148,7 @@ fn items(stream: TokenStream, support: Support) -> Vec<Item> {
     let mut items = Vec::new();
     let mut item = Item::default();
     let mut trees = stream.into_iter().peekable();
+
     while let Some(tree) = trees.next() {
         let (text, content) = match &tree {
             TokenTree::Punct(mark) if mark.as_char() == '#' => {
@@ -171,6 +174,7 @@ fn items(stream: TokenStream, support: Support) -> Vec<Item> {
             }
             _ => (tree.to_string(), Vec::new()),
         };
+
         let ends = match text.as_str() {
             ";" => true,
             "{" => !trees.peek().is_some_and(|next| is(next, ';') || is(next, ',')),
@@ -183,6 +187,7 @@ fn items(stream: TokenStream, support: Support) -> Vec<Item> {
         item.tokens.push(Token { text, lines: lines(&tree), content });
         items.extend(ends.then(|| std::mem::take(&mut item)));
     }
+
     items.push(item);
     items.retain(|item| {
         !item.has_attribute(TESTS) && (support == Support::Read || !item.has_attribute(SUPPORT))
@@ -236,6 +241,7 @@ impl Item {
                 && !text.ends_with(['"', '\'', '#']);
             match (previous, found.last_mut()) {
                 ("pub", _) if text == "(" => {} // `pub(in crate::a)` imports nothing
+
                 ("::", Some(_)) if text == "{" => {
                     let (prefix, _) = found.pop().unwrap_or_default();
                     for item in &token.content {
@@ -249,12 +255,14 @@ impl Item {
                 ("as", Some((_, name))) if self.has("use") || !prefix.is_empty() => {
                     name.clone_from(text);
                 }
+
                 _ if text == "self" && !prefix.is_empty() => {
                     found.push((prefix.to_vec(), prefix[prefix.len() - 1].clone()));
                 }
                 _ if is_word && text != "as" => {
                     found.push(([prefix, std::slice::from_ref(text)].concat(), text.clone()));
                 }
+
                 _ => {
                     for item in &token.content {
                         item.collect_paths(&[], found);

@@ -24,6 +24,7 @@ pub(super) fn files(root: &Path, bugs: &[&Bug]) -> Result<BTreeMap<PathBuf, Stri
     }
     let crates: BTreeSet<PathBuf> =
         edits.keys().map(|file| file.iter().take(2).collect()).collect();
+
     let (mut edited, mut faults) = (BTreeMap::new(), Vec::new());
     for (file, edits) in edits {
         let text = match fs::read_to_string(root.join(&file)) {
@@ -42,6 +43,7 @@ pub(super) fn files(root: &Path, bugs: &[&Bug]) -> Result<BTreeMap<PathBuf, Stri
             }
         }
     }
+
     for library in crates.iter().map(|directory| directory.join("src/lib.rs")) {
         let text =
             edited.remove(&library).map_or_else(|| fs::read_to_string(root.join(&library)), Ok);
@@ -50,6 +52,7 @@ pub(super) fn files(root: &Path, bugs: &[&Bug]) -> Result<BTreeMap<PathBuf, Stri
             Err(error) => faults.push(format!("{}: {error}", library.display())),
         }
     }
+
     if faults.is_empty() { Ok(edited) } else { Err(faults) }
 }
 
@@ -98,6 +101,7 @@ fn apply_edits(text: &str, edits: &[(&Bug, &Edit)]) -> Result<String, Vec<String
             }
         }
     }
+
     // An enclosing edit comes first. Among edits of the same text, the explicit one comes last.
     placed.sort_by_key(|edit| (edit.at.start, Reverse(edit.at.end), edit.is_explicit()));
     let edited = splice(text, 0..text.len(), &placed);

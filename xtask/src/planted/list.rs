@@ -158,16 +158,19 @@ impl Listed {
             (None, None, None) if !edit.is_empty() => edit,
             _ => return Err(format!("{name}: needs file, find and replace, or [[bug.edit]]")),
         };
+
         if [&name, &why].iter().any(|text| text.trim().is_empty())
             || edits.iter().any(|edit| edit.find.trim().is_empty())
         {
             return Err(format!("{name}: name, why and find must not be empty"));
         }
+
         let catch = |build: &str, test, says, within| {
             Catch::new(crate_name, build, test, says, within)
                 .map_err(|why| format!("{name}: {why}"))
         };
         let mut catches = vec![catch(&build, test, says, LIMIT)?];
+
         let number = shipped.as_ref().map(|shipped| shipped.number);
         if let Some(Shipped { within, build, test, says, .. }) = shipped {
             let within = within.map_or(SHIPPED_LIMIT, Duration::from_secs);
@@ -179,6 +182,7 @@ impl Listed {
                 _ => return Err(format!("{name}: another test needs build, test and says")),
             }
         }
+
         Ok(Bug { crate_name: crate_name.to_owned(), name, why, edits, catches, shipped: number })
     }
 }

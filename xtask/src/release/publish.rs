@@ -143,6 +143,7 @@ fn publish(
         let mut cargo = (registry.cargo)();
         cargo.args(["publish", "--registry", registry.name]);
         cargo.args(["--locked", "--color=never", "--package", &package.name]);
+
         let (reason, until) = match run(&mut cargo)? {
             Outcome::Published => return Ok(()),
             Outcome::AlreadyPublished => {
@@ -160,11 +161,13 @@ fn publish(
                 ("rate limit", until)
             }
         };
+
         let left = until.and_then(|until| until.duration_since(clock.now()).ok());
         let wait = left.map_or(DEFAULT_WAIT, |left| left + MARGIN);
         if wait > MAX_WAIT {
             return Err(format!("the rate limit lasts another {} minutes", wait.as_secs() / 60));
         }
+
         if attempt < ATTEMPTS {
             println!("waiting {} s for the registry's {reason}", wait.as_secs());
             clock.sleep(wait);

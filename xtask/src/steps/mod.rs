@@ -174,6 +174,7 @@ impl Steps {
         let begin = Instant::now();
         let tests = pool::interleave(tests);
         println!("step: {} tests, side by side", tests.len());
+
         let results = Progress::show(tests.len(), |progress| {
             side_by_side(&tests, |test| {
                 let (result, took) = test.run(built, &self.skips);
@@ -181,6 +182,7 @@ impl Steps {
                 (result, took)
             })
         });
+
         for (test, (result, took)) in tests.iter().zip(results) {
             self.times.test(test.program.title(), test.to_string(), took);
             match result {

@@ -82,12 +82,14 @@ impl Test<'_> {
             command.current_dir(dir);
         }
         command.args(self.name.iter().flat_map(|name| ["--exact", "--nocapture", name]));
+
         let (result, output) = match sh::run_within(LIMIT, &mut command) {
             Ok((Some(status), output)) if status.success() => (self.result(&output), output),
             Ok((Some(status), output)) => (TestResult::Failed(status.to_string()), output),
             Ok((None, output)) => (TestResult::Failed(format!("killed after {LIMIT:?}")), output),
             Err(why) => (TestResult::Failed(why), String::new()),
         };
+
         if let TestResult::Failed(why) = &result {
             println!("FAILED: {self} ({why})\n{output}");
         }
@@ -124,6 +126,7 @@ pub(crate) fn side_by_side<T: Sync, R: Send + Sync>(
     let processors = thread::available_parallelism().map_or(1, NonZero::get);
     let results: Vec<OnceLock<R>> = items.iter().map(|_| OnceLock::new()).collect();
     let (next, admission) = (AtomicUsize::new(0), Mutex::new(()));
+
     let worker = |is_extra: bool| {
         loop {
             if is_extra {
@@ -135,6 +138,7 @@ pub(crate) fn side_by_side<T: Sync, R: Send + Sync>(
             results[index].get_or_init(|| work(item));
         }
     };
+
     thread::scope(|scope| {
         for number in 0..MAX_PER_PROCESSOR * processors {
             scope.spawn(move || worker(number >= processors));

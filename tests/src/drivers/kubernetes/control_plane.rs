@@ -72,6 +72,7 @@ impl ControlPlane {
             format!("--etcd-certfile={}", store.cert.display()),
             format!("--etcd-keyfile={}", store.key.display()),
         ];
+
         let spawn = |program, args: &[&[&str]]| {
             let mut command = foreign::installed(program, dir)?;
             Process::spawn(
@@ -80,6 +81,7 @@ impl ControlPlane {
                 &dir.join(format!("{program}.log")),
             )
         };
+
         let api_server =
             spawn("kube-apiserver", &[API_SERVER, &addresses.each_ref().map(String::as_str)])?;
         let mut this = Self { processes: vec![api_server] };
@@ -90,6 +92,7 @@ impl ControlPlane {
             let answer = api.open("/readyz")?.complete()?;
             ensure(answer.status == 200, || answer.body).map(Ok)
         })??;
+
         this.processes.push(spawn("kube-controller-manager", &[CLIENT, CONTROLLER_MANAGER])?);
         this.processes.push(spawn("kube-scheduler", &[CLIENT])?);
         Ok((this, api))

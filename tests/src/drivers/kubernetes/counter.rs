@@ -114,6 +114,7 @@ impl Counter {
     ) -> Outcome {
         let path = format!("{}/{}", self.collection, self.name);
         let mut last_write = Instant::now();
+
         loop {
             let stops = stop.load(Ordering::Relaxed);
             let written = match api.get(self.collection) {
@@ -127,6 +128,7 @@ impl Counter {
                 }
                 Err(failure) => Err(failure),
             };
+
             let mut tally = tally.lock();
             match written {
                 Ok(_) => {
@@ -139,6 +141,7 @@ impl Counter {
                 Err(failure) => tally.failed.push(failure.to_string()),
             }
             drop(tally);
+
             thread::sleep(Duration::from_millis(10)); // leaves some CPU to the controllers
         }
     }

@@ -109,20 +109,24 @@ impl fmt::Display for Action {
             Self::RollOut(disk, state, list) => {
                 write!(f, "roll out {} as {state} with {disk:?} disks", names(list))
             }
+
             Self::Stop(at) => write!(f, "stop {}", name(*at)),
             Self::Wipe(at) => write!(f, "wipe {}", name(*at)),
             Self::Copy(at) => write!(f, "copy {}", name(*at)),
             Self::Revert(at) => write!(f, "revert {}", name(*at)),
             Self::CopyElsewhere(at) => write!(f, "copy {} to {}", name(*at), name(ELSEWHERE)),
             Self::Drill => write!(f, "drill on {}", name(ELSEWHERE)),
+
             Self::Add(at) => write!(f, "add {}", name(*at)),
             Self::Remove(at) => write!(f, "remove {}", name(*at)),
             Self::Update(at) => write!(f, "update {}", name(*at)),
             Self::Demand(list) => write!(f, "demand writes of [{}]", names(list)),
             Self::Pause(seconds) => write!(f, "pause for {seconds} s"),
+
             Self::Backup => f.write_str("back up"),
             Self::Restore(at, list) => write!(f, "restore {} of {}", name(*at), names(list)),
             Self::RestoreWithDefaults(at) => write!(f, "restore {} by directory", name(*at)),
+
             Self::Write => f.write_str("write"),
             Self::Probe(at) => write!(f, "probe {}", name(*at)),
             Self::AwaitFounders(_) => f.write_str("await the founders"),

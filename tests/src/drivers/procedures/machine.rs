@@ -106,9 +106,11 @@ impl Machine {
         let tls = PeerTls { accepts: Accepts::OnlyTls, ..PeerTls::new(dir, &flags.name) };
         authority.write_ca(&tls.ca)?;
         authority.issue(&Request::new(["127.0.0.1"]))?.write(&tls.cert, &tls.key)?;
+
         let binary = if system == System::Etcd { &programs.etcd } else { &programs.oarlock };
         let own = Flags { data_dir: dir.join(&flags.name), ..flags.clone() };
         let member = Member::with_binary(dir, own, binary.clone());
+
         Ok(Self {
             system,
             client: member.impatient_client(CALL_BOUND)?,

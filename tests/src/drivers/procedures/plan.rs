@@ -316,9 +316,11 @@ impl Plan {
             }
             _ => {}
         }
+
         if !self.one_in(3) {
             self.stop(&members);
         }
+
         let (form, waits) = (self.rng.u8(..8), self.rng.bool());
         for &machine in &members {
             let restore = match form {

@@ -176,18 +176,21 @@ impl<'a> Run<'a> {
             }
             Action::Supervise => self.restarted = Some(BTreeSet::new()),
             Action::RollOut(disk, state, ref list) => self.roll_out(disk, state, list)?,
+
             Action::Stop(at) => self.machines[at].stop()?,
             Action::Wipe(at) => self.machines[at].wipe()?,
             Action::Copy(at) => self.machines[at].copy()?,
             Action::Revert(at) => self.machines[at].revert()?,
             Action::CopyElsewhere(at) => self.copy_elsewhere(at)?,
             Action::Drill => self.drill()?,
+
             Action::Add(at) => self.add(at)?,
             Action::Remove(at) => self.remove(at)?,
             Action::Backup => self.back_up()?,
             Action::Restore(at, ref list) => self.restore(at, Some(list))?,
             Action::RestoreWithDefaults(at) => self.restore(at, None)?,
             Action::Update(at) => self.update(at)?,
+
             Action::Write => {
                 self.write()?;
                 self.served.insert(self.step, self.serving.clone());
@@ -279,6 +282,7 @@ impl<'a> Run<'a> {
         if self.machines[at].list.is_empty() {
             return Ok(());
         }
+
         self.given_up.clear();
         let machine = &mut self.machines[at];
         machine.member.flags.has_founding_delay = !self.puts.is_empty(); // the first founders have nobody to hear
@@ -288,6 +292,7 @@ impl<'a> Run<'a> {
             // The copy takes the member's place, like a member that has moved, and so outdates the original.
             self.machines[original].directory.facts.insert(Fact::OldCopy);
         }
+
         self.machines[at].start()?;
         let mut running = self.running();
         running.retain(|&other| other != at);

@@ -130,8 +130,10 @@ impl State {
     fn upload(&mut self, body: &[u8]) -> Response {
         let (length, rest) = body.split_first_chunk().expect("a length");
         let (metadata, rest) = rest.split_at(u32::from_le_bytes(*length) as usize);
+        let tarball = &rest[size_of::<u32>()..];
         let metadata: Value = serde_json::from_slice(metadata).expect("JSON");
         let name = metadata["name"].as_str().expect("a name");
+
         let response = match self.faults.get(name).copied() {
             _ if self.crates.contains_key(name) => {
                 error("400 Bad Request", "crate version `0.1.0` is already uploaded")
@@ -151,14 +153,15 @@ impl State {
                 error("429 Too Many Requests", &detail)
             }
             Some(Fault::LoseAnswerAndIndexAt { minute }) => {
-                self.store(name, &metadata, &rest[4..], minutes(minute));
+                self.store(name, &metadata, tarball, minutes(minute));
                 error("502 Bad Gateway", "no answer")
             }
             Some(Fault::RateLimitUntil { .. }) | None => {
-                self.store(name, &metadata, &rest[4..], Duration::ZERO);
+                self.store(name, &metadata, tarball, Duration::ZERO);
                 ok(&json!({}))
             }
         };
+
         self.uploads.push(format!("{name} {}", &response.0[..3]));
         response
     }
