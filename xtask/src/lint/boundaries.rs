@@ -160,10 +160,20 @@ mod tests {
 
     #[test]
     fn a_layer_may_have_what_lies_below_it_and_nothing_else() {
-        let forbids = |layer, package: &str| forbidden(layer).contains(&package.to_owned());
-        assert!(!forbids("core", "oarlock-membership") && !forbids("core", "raft"));
-        assert!(forbids("sim", "oarlock-raftnode") && forbids("raftnode", "tokio"));
-        assert!(forbids("grpc", "oarlock-etcd-proto") && forbids("etcd-api", "clap"));
+        for (layer, package) in [("core", "oarlock-membership"), ("core", "raft")] {
+            let forbidden = forbidden(layer);
+            assert!(!forbidden.contains(&package.to_owned()), "{layer}, {package}: {forbidden:?}");
+        }
+
+        for (layer, package) in [
+            ("sim", "oarlock-raftnode"),
+            ("raftnode", "tokio"),
+            ("grpc", "oarlock-etcd-proto"),
+            ("etcd-api", "clap"),
+        ] {
+            let forbidden = forbidden(layer);
+            assert!(forbidden.contains(&package.to_owned()), "{layer}, {package}: {forbidden:?}");
+        }
     }
 
     #[test]
