@@ -106,6 +106,20 @@ fn the_flag_forces_only_without_a_majority_and_after_a_start_without_it() {
     });
 }
 
+/// Puts back a copy of the member's data that lacks acknowledged writes, and waits until the member has noticed.
+fn restart_from_old_copy(scratch: &Scratch, member: &mut Member) -> Outcome {
+    let old = scratch.path().join("old");
+    member.stop(SOON)?;
+    copy(&member.flags.data_dir, &old)?;
+
+    member.start()?;
+    write_through(&member.client()?)?;
+
+    put_back(&old, member)?;
+    member.spawn()?.wait_for_log("sends its clients to the others", SOON)?;
+    Ok(())
+}
+
 /// A verdict outlasts a restart (M19).
 #[test]
 fn an_old_copy_serves_nothing_and_does_not_start_again() {
@@ -113,17 +127,14 @@ fn an_old_copy_serves_nothing_and_does_not_start_again() {
         // Only a leader that stays remembers what the member has acknowledged.
         let mut cluster = settled(scratch, &["--election-timeout=3000"])?;
         let at = (cluster.leader(SOON)? + 1) % 3;
-        let (member, old) = (&mut cluster.members[at], scratch.path().join("old"));
-        member.stop(SOON)?;
-        copy(&member.flags.data_dir, &old)?;
-        member.start()?;
-        write_through(&member.client()?)?;
-        put_back(&old, member)?;
-        member.spawn()?.wait_for_log("sends its clients to the others", SOON)?;
+        let member = &mut cluster.members[at];
+        restart_from_old_copy(scratch, member)?;
+
         let client = member.client()?;
         eventually("the status", SOON, || client.status().ok())?;
         let refused = client.get_serializable("own/0").expect_err("M19");
         assert!(refused.message().contains("try another member"), "{refused}");
+
         member.stop(SOON)?;
         for member in &mut cluster.members {
             member.kill();
@@ -143,18 +154,13 @@ fn the_status_of_a_used_copy_without_a_history_id_advises_to_save_it() {
         let flags = ["--election-timeout=3000", "--max-levels=4.4"];
         let mut cluster = Cluster::start_with(scratch, 3, &flags)?;
         let at = (cluster.leader(SOON)? + 1) % 3;
-        let (member, old) = (&mut cluster.members[at], scratch.path().join("old"));
+        let member = &mut cluster.members[at];
         eventually("the ids of all directories", SOON, || {
             let known = ask_members(&[vec![member.flags.peer_url()]], SOON).pop()??;
             known.voters().all(|voter| known.birth(voter.id).is_some()).then_some(())
         })?;
-        member.stop(SOON)?;
-        copy(&member.flags.data_dir, &old)?;
 
-        member.start()?;
-        write_through(&member.client()?)?;
-        put_back(&old, member)?;
-        member.spawn()?.wait_for_log("sends its clients to the others", SOON)?;
+        restart_from_old_copy(scratch, member)?;
 
         let client = member.client()?;
         let errors = eventually("the status", SOON, || client.problems().ok())?;
