@@ -284,6 +284,7 @@ fn conclude(
     if tally.ignored > 0 {
         println!("{} tests are ignored: a test runs, or skips by name, or goes", tally.ignored);
     }
+
     // A skip returns early, so its binary counted it as passed.
     let passed = tally.passed.saturating_sub(skips);
     // A binary that died, or a build that failed, reports no count of its own.
@@ -294,6 +295,7 @@ fn conclude(
         if by_name.is_empty() { String::new() } else { format!(" ({})", by_name.join(", ")) };
     let line =
         format!("{passed} passed, {failed} failed, {} skipped{names}", skips + tally.ignored);
+
     if !broken.is_empty() {
         return Err(format!("broken: {}\n{line}", broken.join(", ")));
     }
