@@ -2,9 +2,9 @@
 //! to earlier content, each file deleted, doubled, renamed and swapped. Either the log is refused, and the error names
 //! the place to within one frame, or everything reads back.
 //!
-//! `cargo xtask crash-states` tries all of it. `OARLOCK_STRIDE` is the distance between two bits, or two lengths, that
+//! `cargo xtask prove states` tries all of it. `OARLOCK_STRIDE` is the distance between two bits, or two lengths, that
 //! are tried; 1 tries all.
-#![expect(clippy::print_stdout, reason = "`cargo xtask crash-states` shows the counts")]
+#![expect(clippy::print_stdout, reason = "`cargo xtask prove states` shows the counts")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};

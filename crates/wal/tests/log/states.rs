@@ -2,10 +2,10 @@
 //! Where little is unsynced, every combination of its outcomes (old, new, zeros, garbage) is tried, and otherwise many
 //! of them. Some recoveries are crashed in the same way, and so are the recoveries from those crashes.
 //!
-//! `cargo xtask crash-states` tries two million states. `OARLOCK_STATES` is how many to try, over all workloads;
+//! `cargo xtask prove states` tries two million states. `OARLOCK_STATES` is how many to try, over all workloads;
 //! `OARLOCK_SEED` is the first seed; `OARLOCK_STATE` names a failed state to try again.
 
-#![expect(clippy::print_stdout, reason = "`cargo xtask crash-states` shows the counts")]
+#![expect(clippy::print_stdout, reason = "`cargo xtask prove states` shows the counts")]
 
 mod checker;
 mod player;

@@ -90,7 +90,7 @@ struct ReplayCommand<'a>(&'a str, &'a [Crash]);
 
 impl fmt::Display for ReplayCommand<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cargo xtask crash-states --replay {}", self.0)?;
+        write!(f, "cargo xtask prove states --replay {}", self.0)?;
         self.1.iter().try_for_each(|crash| write!(f, "/{crash}"))
     }
 }
