@@ -17,8 +17,6 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::format::{Kind, RecordBuffer, TERM, unshared};
 
-/// The bytes of an entry's header in the underlying log, as [`Wal::batch_limit`] counts them.
-pub(crate) const RECORD_OVERHEAD: u64 = 32;
 /// The bytes of a segment that hold no records; see [`oarlock_wal::Options::segment_size`].
 const SEGMENT_OVERHEAD: u64 = 13 << 10;
 /// Once this many bytes are staged, they are written without waiting for a sync.
@@ -95,7 +93,7 @@ pub(crate) fn replay_start(wal: &Wal) -> u64 {
 
 /// The space that a record takes.
 pub(crate) const fn cost(record: &[u8]) -> u64 {
-    record.len() as u64 + RECORD_OVERHEAD
+    record.len() as u64 + Wal::ENTRY_OVERHEAD
 }
 
 impl Journal {
