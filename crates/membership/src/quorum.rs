@@ -11,7 +11,7 @@
 //! assert!(quorum::has_majority([1, 2, 3], |id| id != 2));
 //! ```
 
-/// The smallest majority of this many voters. It is 1 for none, so an empty list never has a majority.
+/// The smallest majority of this many voters. It is 1 for none.
 #[must_use]
 pub const fn size(voters: usize) -> usize {
     voters / 2 + 1
@@ -23,7 +23,7 @@ pub const fn is_majority(count: usize, voters: usize) -> bool {
     count >= size(voters)
 }
 
-/// Whether the `voters` that satisfy `counts` are a majority of them.
+/// Whether the `voters` that satisfy `counts` are a majority of them. An empty list has none.
 #[must_use]
 pub fn has_majority<V>(voters: impl IntoIterator<Item = V>, counts: impl Fn(V) -> bool) -> bool {
     let mut all = 0;
@@ -38,6 +38,12 @@ pub fn has_majority<V>(voters: impl IntoIterator<Item = V>, counts: impl Fn(V) -
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_majority_of_no_voters_is_one() {
+        assert_eq!(size(0), 1);
+        assert!(is_majority(1, 0));
+    }
 
     #[test]
     fn a_majority_is_more_than_half() {

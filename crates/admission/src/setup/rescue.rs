@@ -427,6 +427,8 @@ impl Survivors {
 
     /// Whether the details of the answers show that an ordinary start would find no majority after all. The member
     /// itself counts as the voter `id`.
+    ///
+    /// A peer's list lacks the outgoing half of a joint configuration. That can only hide a proof, and never feign one.
     fn disprove_majority(&self, id: u64, own: &Survivor) -> bool {
         // A peer that does not tell where its log ends may have a newer one, with other voters.
         if self.fellows.values().any(Option::is_none) {

@@ -5,7 +5,8 @@
 //! the read index.
 //!
 //! A group can never have a majority again if too many voters are gone, belong to another history, or are on hosts that
-//! are not listed. The member then applies what it knows to be committed, and leaves.
+//! are not listed. The member then applies what it knows to be committed, and leaves. It stays if only the outgoing
+//! half of a joint configuration has lost its majority.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -203,6 +204,8 @@ impl<M: Machines> Groups<M> {
         let cluster = node.cluster();
         let others = voters.iter().copied().filter(|id| *id != node.id() && !is_gone(*id));
         let left = others.clone().count() + usize::from(voters.contains(&node.id()));
+        // This counts only the incoming half of a joint configuration, which can only make the member wait longer. An
+        // empty member knows no voters, so any one that is left counts as a majority.
         let may_have_majority = quorum::is_majority(left, cluster.voters().count());
 
         let is_released = leaver.knows_commits(&replica)

@@ -32,6 +32,7 @@ pub(super) struct Wakefulness(AtomicU8);
 
 impl Wakefulness {
     pub(super) fn update(&self, standing: &Standing<'_>, silent: &[u64]) {
+        // The outgoing half of a joint configuration is left out, which can only keep a member awake.
         let voters = standing.configuration.voters();
         let absent = silent.iter().filter(|id| voters.contains(id)).count();
         let present = voters.len().saturating_sub(absent);

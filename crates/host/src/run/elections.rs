@@ -147,6 +147,7 @@ impl Candidacy {
         let voters = standing.configuration.voters();
         let is_voter =
             voters.contains(&own) || standing.configuration.voters_outgoing().contains(&own);
+        // A campaign cannot succeed without the incoming voters. One that lacks only the outgoing ones is just lost.
         let is_reached = |&id: &u64| id == own || replica.endpoint.reaches(id);
         let prospect = if is_voter && quorum::has_majority(voters, is_reached) {
             Prospect::Campaign
