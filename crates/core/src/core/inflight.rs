@@ -299,10 +299,12 @@ impl InflightWindow {
         }
 
         allowance.heartbeat_question = self.sent.back().map(|sent| (sent.last, 0));
-        if self.is_paused() {
-            self.due = DueProbe::Deferred;
+        if !self.is_paused() {
+            return false;
         }
-        self.is_paused()
+
+        self.due = DueProbe::Deferred;
+        true
     }
 }
 

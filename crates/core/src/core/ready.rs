@@ -83,7 +83,6 @@ impl Core {
         let hard_state = ready.hs().cloned();
 
         // A leader replicates while it writes. All other messages wait for the write (O4, O7).
-        let leads = self.raw.raft.state == StateRole::Leader;
         let mut outgoing = self.take_messages(&mut ready);
         self.extend_view(install.as_ref(), &entries, hard_state.as_ref())?;
         self.stamp_all(&mut outgoing);
@@ -104,9 +103,10 @@ impl Core {
         self.pipeline.apply_cursor.commit(last_committed);
         // This includes changes that were committed while this node was the leader.
         let unapplied = self.applied + 1..self.pipeline.apply_cursor.committed() + 1;
+        let leads = self.raw.raft.state == StateRole::Leader;
         let await_change = if leads { None } else { self.raw.store().last_change(unapplied) };
         let apply = ApplyStage { entries: self.next_to_apply() }; // each entry once, in order (O23)
-        // The synchronous `advance` would hide when an entry becomes committed, which O4 and O7 have to distinguish.
+        // Never call `advance`: it hides when an entry becomes committed, which O4 and O7 have to distinguish.
         self.raw.advance_append_async(ready);
 
         let now = Now { role, committed: commit, reads, messages: outgoing.early };
@@ -155,7 +155,7 @@ impl Core {
         self.limit_learners(&mut early);
         self.limit_learners(&mut after_write);
 
-        // A follower's answers tell the leader more than raft-rs does.
+        // Add this member's promise, its applied index and whether it can lead to its answers.
         self.lease.promise(&mut after_write);
         self.report_applied(&mut after_write); // a stuck leader needs this to hand over (O45)
         self.report_cannot_lead(&mut after_write); // so that this member is not preferred (M7)

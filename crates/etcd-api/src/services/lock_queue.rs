@@ -291,6 +291,7 @@ pub(super) fn lock_status(error: impl Into<Status>) -> Status {
         return error;
     }
 
+    // The cause stays, so that `explain_unserved` still gives a learner's refusal the code for its client.
     match Error::kept_in(&error) {
         Some(cause) => cause.clone().into_status(Code::Unknown),
         None => Status::unknown(error.message()),

@@ -377,17 +377,16 @@ impl Loader {
     fn before(&self, modified: i64, sub_revision: u32) -> Result<Option<Version<'_>>, ImageError> {
         let is_change = modified >= self.store.first_change;
         let table = &self.store.table;
-        let before = match &self.last {
-            LastRecord::Version(id) => Some(table.versions.get(table.keys[*id].newest)),
-            _ => None,
+        let (before, is_next) = match &self.last {
+            LastRecord::Key(_) => (None, is_change || sub_revision == 0),
+            LastRecord::Version(id) => {
+                let newest = table.versions.get(table.keys[*id].newest);
+                let is_later = (newest.modified, newest.sub_revision) < (modified, sub_revision);
+                (Some(newest), is_change && is_later)
+            }
+            _ => (None, false),
         };
 
-        let is_next = match before {
-            Some(before) => {
-                is_change && (before.modified, before.sub_revision) < (modified, sub_revision)
-            }
-            None => matches!(self.last, LastRecord::Key(_)) && (is_change || sub_revision == 0),
-        };
         self.check(is_next && modified <= self.store.revision, "versions are out of order")?;
         Ok(before.filter(Version::is_live))
     }
