@@ -13,7 +13,7 @@ use oarlock_raftnode::hosted::pending;
 use oarlock_raftnode::membership::{Cluster, History};
 use oarlock_raftnode::{NodeHandle, Pending};
 
-use super::deletions::{Key, Order, Visit};
+use super::pending_deletions::{Key, Order, Visit};
 use super::table::Groups;
 use crate::journal::{Hosts, Kind, is_of_history};
 use crate::peers::{Attachments, Endpoint, Note, Subject};
@@ -46,8 +46,7 @@ impl<R: Send + 'static> DeletionCall<R> {
         groups: &Arc<Groups<M>>,
         now: Instant,
     ) -> Option<Result<(), Error>> {
-        let confirmations =
-            groups.deletions.lock().order(self.key).map(|order| order.confirmed.len());
+        let confirmations = groups.deletions.lock().order(self.key).map(Order::confirmations);
         let has_news = confirmations != self.confirmations;
         self.confirmations = confirmations;
         if !has_news && now < self.next_send.min(self.deadline) {
@@ -94,7 +93,7 @@ impl<R: Send + 'static> DeletionCall<R> {
 
         // The members are not known yet, so any host may have one.
         let hosts = groups.engine.links.ids().into_iter().chain([own]);
-        hosts.filter(|host| !order.confirmed.contains(host)).collect()
+        hosts.filter(|host| !order.is_confirmed_by(*host)).collect()
     }
 }
 
@@ -143,12 +142,12 @@ impl<M: Machines> Groups<M> {
     fn send_order(self: &Arc<Self>, key @ (group, cluster): Key, linked: &[u32]) {
         let Some(order) = self.deletions.lock().order(key).cloned() else { return };
         let recorded = self.engine.guard.record.journal().deletions(group, cluster).max();
-        let history = if order.history == 0 { recorded.unwrap_or(0) } else { order.history };
+        let history = order.history().or(recorded).unwrap_or(0);
 
         let own = self.engine.guard.host;
         let subject = Subject::Delete;
         let hosts = self.former_hosts(group, history);
-        for &host in linked.iter().chain([&own]).filter(|host| !order.confirmed.contains(host)) {
+        for &host in linked.iter().chain([&own]).filter(|host| !order.is_confirmed_by(**host)) {
             let note = Note { subject, group, cluster, history, from: own.into(), to: host.into() };
             self.deliver_attached(note, Attachments { proof: None, hosts: hosts.clone() });
         }
@@ -181,12 +180,7 @@ impl<M: Machines> Groups<M> {
         let mut orders = BTreeMap::new();
         let journal = self.engine.guard.record.journal();
         for (key, unconfirmed) in &journal.undelivered {
-            let mut order = Order::default();
-            // An empty list means that the hosts are not recorded, so none counts as confirmed.
-            if !unconfirmed.is_empty() {
-                order.confirmed.extend(hosts.iter().filter(|host| !unconfirmed.contains(host)));
-            }
-            orders.insert(*key, order);
+            orders.insert(*key, Order::resumed(&hosts, unconfirmed));
         }
         drop(journal);
 

@@ -7,11 +7,11 @@ mod boot;
 pub(crate) use boot::Founding;
 
 mod deletion;
-mod deletions;
 mod drain;
 mod fork;
 mod fork_check;
 mod hand_over;
+mod pending_deletions;
 
 mod hold;
 pub(crate) use hold::adopt_copy;

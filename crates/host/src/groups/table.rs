@@ -10,8 +10,8 @@ use oarlock_host_core::origin::Origin;
 use oarlock_raftnode::{Config, NodeHandle};
 use parking_lot::{Condvar, Mutex, RwLock};
 
-use super::deletions::Deletions;
 use super::leavers::Leavers;
+use super::pending_deletions::Deletions;
 use super::rescues::Rescues;
 use super::snapshots::SnapshotDirs;
 use super::summary::missing_voters;

@@ -101,11 +101,33 @@ impl Deletions {
 #[derive(Clone, Default)]
 pub(super) struct Order {
     /// The history id of the local member; 0 for none.
-    pub(super) history: u64,
-    pub(super) confirmed: BTreeSet<u32>,
+    history: u64,
+    confirmed: BTreeSet<u32>,
 }
 
 impl Order {
+    /// The order after a restart, from the `unconfirmed` hosts that the journal has recorded among all `hosts`.
+    pub(super) fn resumed(hosts: &[u32], unconfirmed: &[u32]) -> Self {
+        let mut order = Self::default();
+        // An empty list means that the hosts are not recorded, so none counts as confirmed.
+        if !unconfirmed.is_empty() {
+            order.confirmed.extend(hosts.iter().filter(|host| !unconfirmed.contains(host)));
+        }
+        order
+    }
+
+    pub(super) fn history(&self) -> Option<u64> {
+        (self.history != 0).then_some(self.history)
+    }
+
+    pub(super) fn confirmations(&self) -> usize {
+        self.confirmed.len()
+    }
+
+    pub(super) fn is_confirmed_by(&self, host: u32) -> bool {
+        self.confirmed.contains(&host)
+    }
+
     /// The hosts for which the caller waits.
     pub(super) fn awaited(&self, members: &Cluster, own: u32, linked: &[u32]) -> Vec<u32> {
         let is_confirmed = quorum::has_majority(members.voters(), |voter| {
