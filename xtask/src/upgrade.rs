@@ -40,17 +40,28 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     let mut build = sh::cargo(&root);
     build.args(["build", "--workspace", "--bin=oarlock", "--bin=upgrade"]);
     sh::run(build.args(MEMBERS.map(|member| format!("--bin=upgrade-{}", member.name))))?;
-    let new = |name: &str| sh::target_dir(&root).join("debug").join(name);
 
+    // A failure with one release must not hide how the others fare.
+    let mut faults = Vec::new();
     for commit in commits {
-        println!("upgrade of the server from {commit}");
-        let old = build_old(&root, commit, "dev")?;
-        sh::run(Command::new(new("upgrade")).args([old, new("oarlock")]).args(seed))?;
-        for (Member { name, steps, .. }, old) in build_old_members(&root, commit)? {
-            println!("upgrade of the program `{name}` from {commit}");
-            let programs = [old, new(&format!("upgrade-{name}"))];
-            sh::run(Command::new(new("upgrade")).arg(steps).args(programs))?;
+        if let Err(why) = upgrade_from(&root, commit, seed) {
+            faults.push(format!("upgrade from {commit}: {why}"));
         }
+    }
+    if faults.is_empty() { Ok(()) } else { Err(faults.join("\n")) }
+}
+
+/// Upgrades the server of `commit`, and each of the [`MEMBERS`] that runs against it.
+fn upgrade_from(root: &Path, commit: &str, seed: Option<&String>) -> Result<(), String> {
+    let new = |name: &str| sh::target_dir(root).join("debug").join(name);
+    println!("upgrade of the server from {commit}");
+    let old = build_old(root, commit, "dev")?;
+    sh::run(Command::new(new("upgrade")).args([old, new("oarlock")]).args(seed))?;
+
+    for (Member { name, steps, .. }, old) in build_old_members(root, commit)? {
+        println!("upgrade of the program `{name}` from {commit}");
+        let programs = [old, new(&format!("upgrade-{name}"))];
+        sh::run(Command::new(new("upgrade")).arg(steps).args(programs))?;
     }
     Ok(())
 }
