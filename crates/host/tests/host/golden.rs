@@ -36,10 +36,10 @@ fn version_1_of_record_hello_and_cluster_ids_is_understood() {
         sites.builder(1).start_manual(sites.lists(1), Instant::now, connect).expect("it starts");
     assert_matches!(process.host().group(9), Err(Error::Removed { group: 9 }));
     let own = process.handler().hello(2);
-    let random_nonce = 15..24;
-    assert_eq!(own[..random_nonce.start], *b"\x08\x01\x12\x14\x09birth-01\x10\x04");
+    let nonce_field = 15..24;
+    assert_eq!(own[..nonce_field.start], *b"\x08\x01\x12\x14\x09birth-01\x10\x04");
     assert_eq!(
-        own[random_nonce.end..],
+        own[nonce_field.end..],
         *b"\x1a\x14\x09birth-02\x10\x05\x19nonce-05\x22\x10nonce-03nonce-02\x40\x01"
     );
     let mut peer = PeerInfo::new(2, 0);

@@ -208,9 +208,9 @@ fn the_encoding_of_lost_hosts_restores_and_hold_marks_is_stable() {
     assert_matches!(start(sites.builder(1)), Err(Error::DeclaredLost { by: 3 }));
 
     let process = start(sites.builder(1).restore_directory("x")).expect("it starts");
-    let lost_stage_and_restore_id =
+    let lost_stage_restore_id_and_proofs =
         b"\x2a\x01\x02\x30\x02\x39\x9d\xdf\xb4\x88\x08\xb6\xbb\xe4\x40\x01";
-    assert!(process.handler().hello(2).ends_with(lost_stage_and_restore_id));
+    assert!(process.handler().hello(2).ends_with(lost_stage_restore_id_and_proofs));
 
     drop(process);
     let lost_restore_stage_and_has_marks = b"\xa2\x01\x01\x02\xb2\x01\x01x\xb8\x01\x02\xc0\x01\x01";

@@ -124,7 +124,8 @@ fn the_same_backup_restored_again_is_refused_or_imported() {
         fs::rename(dir.join("member/snap/imported.db"), dir.join("member/snap/db"))?;
         member.start()?;
         assert_eq!(colour(&member)?.as_deref(), Some("blue"));
-        assert!(member.log_text().contains("is taken for a copy"), "{}", member.log_text());
+        let log = member.log_text();
+        assert!(log.contains("is taken for a copy"), "{log}");
         assert!(!dir.join("member/snap/db").exists());
         member.stop(BOUND)?;
 
