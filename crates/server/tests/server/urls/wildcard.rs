@@ -10,6 +10,8 @@ use crate::sysexits::EX_CONFIG;
 const BINARY: &str = env!("CARGO_BIN_EXE_oarlock");
 /// Set in the process that runs a test in its namespace.
 const INSIDE: &str = "OARLOCK_IN_NAMESPACE";
+/// Names the planted bug that is switched on. The server has to see it too.
+const PLANTED: &str = "OARLOCK_PLANTED";
 
 const WIDE: &str = "--listen-peer-urls http://0.0.0.0:2380 --listen-client-urls http://0.0.0.0:2379 \
                     --advertise-client-urls http://localhost:2379";
@@ -64,6 +66,7 @@ fn run(script: &str) {
 fn oarlock(scratch: &Scratch, line: &str) -> Command {
     let mut command = Command::new(BINARY);
     command.env_clear().current_dir(scratch.path()).args(line.split_whitespace());
+    command.envs(std::env::var_os(PLANTED).map(|bug| (PLANTED, bug)));
     command
 }
 
