@@ -289,5 +289,5 @@ impl Walk {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "testing"))]
 mod tests;
