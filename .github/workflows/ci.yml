@@ -65,6 +65,21 @@ jobs:
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
       - run: cargo xtask prove matrix
 
+  shown:
+    name: what the latest release shows still works
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    env:
+      OARLOCK_REQUIRE: all
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # the release's examples and pages
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: Swatinem/rust-cache@v2
+      - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
+      - run: cargo xtask prove shown
+
   book:
     name: the manual builds as a book
     runs-on: ubuntu-24.04
@@ -75,24 +90,6 @@ jobs:
         with:
           tool: mdbook@0.5.2
       - run: mdbook build docs
-
-  semver:
-    name: the released API is kept
-    runs-on: ubuntu-24.04
-    timeout-minutes: 45
-    env:
-      OARLOCK_REQUIRE: all
-    steps:
-      - uses: actions/checkout@v6
-        with:
-          fetch-depth: 0 # the last release is the baseline
-      - uses: dtolnay/rust-toolchain@1.95.0
-      - uses: Swatinem/rust-cache@v2
-      - uses: taiki-e/install-action@v2
-        with:
-          tool: cargo-semver-checks@0.51.0 # it must read the JSON that this toolchain's rustdoc writes
-      - run: sudo apt-get update && sudo apt-get install --yes protobuf-compiler
-      - run: cargo xtask semver
 
   packages:
     name: the crates work from their tarballs

@@ -42,11 +42,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [planted, features, long, delays, schedules, mistakes, hosts, states, upgrade, disks, programs, requests, soak, etcd, backups, procedures, patroni, docker, kubernetes, prometheus]
+        part: [planted, upgrade, features, long, delays, schedules, mistakes, hosts, states, disks, programs, requests, soak, etcd, backups, procedures, patroni, docker, kubernetes, prometheus]
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # `upgrade` builds the releases
+          fetch-depth: 0 # `upgrade` builds the latest release
       - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
@@ -77,6 +77,20 @@ jobs:
         run: cargo xtask ${{ matrix.part }}
       - if: matrix.part != 'disks' && matrix.part != 'planted' && matrix.part != 'upgrade'
         run: cargo xtask prove ${{ matrix.part }}
+
+  fuzz:
+    name: all fuzz targets
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - run: cargo xtask fuzz --seconds 300
+      - if: failure()
+        uses: actions/upload-artifact@v6
+        with:
+          name: fuzz
+          path: tests/fuzz/artifacts/
 
   benchmarks:
     name: the benchmarks compile

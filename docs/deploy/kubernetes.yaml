@@ -1,7 +1,7 @@
 # Three members, in any namespace. Clients use http://oarlock-client:2379.
 #
-# There is no TLS, there are no users, and there is no network policy. Every pod of the Kubernetes cluster can read and
-# change all keys. docs/operate/containers.md has the procedures.
+# There is no TLS, and there are no users. Every pod of the namespace can read and change all keys, and so can all others
+# if the network enforces no policies. docs/operate/containers.md has the procedures.
 apiVersion: v1
 kind: Service
 metadata:
@@ -30,6 +30,32 @@ spec:
     app.kubernetes.io/name: oarlock
   ports:
     - {name: client, port: 2379}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: oarlock
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: oarlock
+  policyTypes: [Ingress]
+  ingress:
+    # Whoever reaches the peer port can get all keys, even with users.
+    - ports: [{port: 2380}]
+      from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: oarlock
+    # The pods of this namespace, and those of any namespace that has this label.
+    - ports: [{port: 2379}]
+      from:
+        - podSelector: {}
+        - namespaceSelector:
+            matchLabels:
+              oarlock-client: "true"
+    # The metrics and probes name no key, and Prometheus may run anywhere.
+    - ports: [{port: 2381}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -18,7 +18,7 @@ groups:
           severity: warning
         annotations:
           summary: Members are down or unreachable.
-          description: "{{ $labels.job }} misses {{ $value }} of its members. `etcdctl endpoint status --cluster` names them."
+          description: "{{ $value }} members of {{ $labels.job }} are down, or cut off from another one. /debug/raft/status on a member's client port names them."
 
       - alert: OarlockInsufficientMembers
         expr: avg by (job) (up{job=~".*(oarlock|etcd).*"}) <= 0.5
@@ -56,7 +56,7 @@ groups:
           severity: critical
         annotations:
           summary: A member has no leader.
-          description: "{{ $labels.instance }} serves no writes. Its /debug/raft/status shows the connections to its peers."
+          description: "{{ $labels.instance }} serves no writes. /debug/raft/status on its client port shows which members it misses."
 
       - alert: OarlockFrequentLeaderChanges
         expr: max by (job) (increase(etcd_server_leader_changes_seen_total{job=~".*(oarlock|etcd).*"}[15m])) >= 4
@@ -228,6 +228,18 @@ groups:
         annotations:
           summary: An upgrade is not complete.
           description: "Member {{ $labels.By }} of {{ $labels.job }} is old, not connected, or limited by --max-levels."
+
+      # In the last fifth of its life, and within 30 days of its end.
+      - alert: OarlockCertificateExpiresSoon
+        expr: |
+          oarlock_certificate_not_after_seconds{usage!="replaced_ca"} - time()
+          < clamp_max((oarlock_certificate_not_after_seconds - oarlock_certificate_not_before_seconds) / 5, 30 * 86400)
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A certificate expires soon, or has expired.
+          description: "The certificate {{ $labels.subject }} on the {{ $labels.port }} port of {{ $labels.instance }} has {{ $value | humanizeDuration }} left. Replace its file, which needs no restart."
 
       - alert: OarlockFewFileDescriptors
         expr: process_open_fds{job=~".*(oarlock|etcd).*"} / process_max_fds > 0.8

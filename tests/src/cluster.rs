@@ -5,7 +5,8 @@ use crate::scratch::Scratch;
 use crate::{
     Client, Credentials, Failure, Flags, Outcome, Process, eventually, http_get, server_binary,
 };
-use oarlock_raftnode::bootstrap::ask_members;
+use oarlock_raftnode::bootstrap::ask_members_with;
+use oarlock_raftnode::transport::TcpOptions;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -137,9 +138,13 @@ impl Member {
     /// Whether the member knows its cluster's history id, and the directory ids of all voters.
     #[must_use]
     pub fn knows_history_and_voters(&self) -> bool {
-        let answer = ask_members(&[vec![self.flags.peer_url()]], CALL_TIMEOUT).pop().flatten();
+        let answer =
+            ask_members_with(&TcpOptions::new(), &[vec![self.flags.peer_url()]], CALL_TIMEOUT)
+                .pop()
+                .flatten();
         answer.is_some_and(|known| {
-            known.history().is_some() && known.voters().all(|it| known.birth(it.id).is_some())
+            known.history().is_some()
+                && known.voters().all(|it| known.directory_id(it.id).is_some())
         })
     }
 

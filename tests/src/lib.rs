@@ -50,6 +50,9 @@ pub use failure::{Failure, Outcome};
 mod golden;
 pub use golden::unpack;
 
+mod guest;
+pub use guest::{assert_nothing_remains, in_own_process};
+
 mod http;
 pub use http::{HttpAnswer, http_get};
 

@@ -6,8 +6,8 @@
 //!    leader sends it.
 //! 3. The other two get the new version, one after the other. Only then do the levels rise, if it reads higher
 //!    ones. Until then, changes of users are refused with the name of the last old member.
-//! 4. If they have risen, the old version refuses to start on the data of a member. If not, it still runs on it. The
-//!    new one goes on.
+//! 4. If they have risen, the old version refuses to start on the data of a member. If not, all three go back to
+//!    it, one by one, and are upgraded again.
 //! 5. Users are enabled, and the writers log in.
 //! 6. The members move to TLS, and get new certificates.
 //!
@@ -42,7 +42,7 @@ pub struct Version {
 /// The settings of [`upgrade`].
 #[derive(Clone, Debug)]
 pub struct UpgradeOptions {
-    /// The version that founds the cluster.
+    /// The version that bootstraps the cluster.
     pub from: Version,
     /// The version that it is upgraded to.
     pub to: Version,
@@ -158,9 +158,10 @@ impl Upgrade<'_> {
         say(&format!("every member is at levels {new}"));
 
         if new == old {
-            self.restart(2, &from)?;
-            self.restart(2, &to)?;
-            say("the levels are the old ones, so m3 could go back to the old version once more");
+            for version in [&from, &to] {
+                (0..3).try_for_each(|place| self.restart(place, version))?;
+            }
+            say("the levels are the old ones, so all three went back, and were upgraded again");
         } else if from.binary != to.binary {
             // If the old version is this program with `--max-levels`, it can still read the newer data.
             self.refuses_old(2, &from)?;
@@ -258,16 +259,13 @@ impl Upgrade<'_> {
         self.expect_progress()
     }
 
-    /// The levels that a member is at (`now`), or the highest that it `reads`. Preview 1 names no levels, and
-    /// has those of 0.0.
+    /// The levels that a member is at (`now`), or the highest that it `reads`.
     fn levels(&self, place: usize, which: &str) -> Outcome<Levels> {
         let port = self.cluster.members[place].flags.client_port;
         let status: serde_json::Value =
             serde_json::from_str(&http_get(port, "/debug/raft/status")?.body)?;
-        let node =
-            status["raft"].as_object().ok_or_else(|| Failure::new("the node has no status"))?;
-        let Some(levels) = node.get("levels") else { return Ok(Levels::ZERO) };
-        let level = |name: &str| serde_json::from_value(levels[which][name].clone());
+        let level =
+            |name: &str| serde_json::from_value(status["raft"]["levels"][which][name].clone());
         Ok(Levels::new(level("library")?, level("machine")?))
     }
 

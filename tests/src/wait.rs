@@ -1,7 +1,7 @@
 //! Waiting for something to become true, with a bound.
 
 use crate::{Failure, Outcome};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Asks `question` every few milliseconds until it answers `Some`.
 ///
@@ -10,18 +10,10 @@ use std::time::{Duration, Instant};
 pub fn eventually<T>(
     what: &str,
     bound: Duration,
-    mut question: impl FnMut() -> Option<T>,
+    question: impl FnMut() -> Option<T>,
 ) -> Outcome<T> {
-    let deadline = Instant::now() + bound;
-    loop {
-        if let Some(answer) = question() {
-            return Ok(answer);
-        }
-        if Instant::now() >= deadline {
-            return Err(Failure::new(format!("not within {bound:?}: {what}")));
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    oarlock_ports::poll(bound, question)
+        .ok_or_else(|| Failure::new(format!("not within {bound:?}: {what}")))
 }
 
 /// Repeats `attempt` until it succeeds. It pauses longer than [`eventually`], for attempts that cost another program

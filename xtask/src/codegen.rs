@@ -1,7 +1,6 @@
 //! `codegen`: the checked-in Rust of the `.proto` files, and raft-proto's descriptor, written anew without `protoc`.
 
 mod descriptor;
-mod released;
 mod schema;
 
 use std::{error::Error, fs, path::Path};
@@ -41,7 +40,7 @@ fn generate(
     let proto = |name: &str| root.join(format!("crates/{name}/proto"));
     let out = root.join(format!("crates/{name}/{out}"));
     let files = files.iter().map(|file| proto(name).join(file));
-    let mut descriptors = protox::compile(files, [proto(name), proto("kv")])?;
+    let descriptors = protox::compile(files, [proto(name), proto("kv")])?;
 
     let fresh = root.join("target/codegen");
     if fresh.exists() {
@@ -51,10 +50,9 @@ fn generate(
 
     if name == "etcd-proto" {
         fs::write(fresh.join("schema.rs"), schema::tables(&descriptors)?)?;
-        released::keep_shapes(&mut descriptors);
     }
 
-    // With default methods, a new call does not break programs that implement a released service.
+    // With default methods, a server or a mock implements only the calls that it serves through the trait.
     let mut builder = tonic_prost_build::configure().bytes(".").generate_default_stubs(true);
     if name != "kv" {
         builder = builder.extern_path(".oarlockkv", "::oarlock_kv::pb"); // the messages of `kv.proto`

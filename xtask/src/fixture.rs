@@ -2,22 +2,21 @@
 
 use crate::sh;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
+use tempfile::TempDir;
 
 /// A temporary git repository, deleted on drop.
 pub(crate) struct Fixture {
-    dir: PathBuf,
+    dir: TempDir,
 }
 
 impl Fixture {
-    /// An empty git repository. `name` must differ from that of every other test.
+    /// An empty git repository, in a directory whose name begins with `name`.
     pub(crate) fn empty(name: &str) -> Self {
-        let dir = sh::target_dir(&sh::root())
-            .join("planted")
-            .join(format!("{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
-        fs::create_dir_all(&dir).expect("target/ is writable");
+        let parent = sh::target_dir(&sh::root()).join("planted");
+        fs::create_dir_all(&parent).expect("target/ is writable");
+        let dir = TempDir::with_prefix_in(name, parent).expect("target/ is writable");
         sh::capture(Command::new("git").current_dir(&dir).args(["init", "--quiet"])).expect("git");
         Self { dir }
     }
@@ -32,7 +31,7 @@ impl Fixture {
 
     /// Adds or replaces a file, and has git track it.
     pub(crate) fn with(self, path: &str, text: &str) -> Self {
-        let file = self.dir.join(path);
+        let file = self.root().join(path);
         fs::create_dir_all(file.parent().expect("inside the directory"))
             .expect("target/ is writable");
         fs::write(&file, text).expect("target/ is writable");
@@ -54,12 +53,6 @@ impl Fixture {
     }
 
     pub(crate) fn root(&self) -> &Path {
-        &self.dir
-    }
-}
-
-impl Drop for Fixture {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.dir);
+        self.dir.path()
     }
 }

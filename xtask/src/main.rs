@@ -9,11 +9,10 @@
     reason = "a command-line tool prints its results"
 )]
 
-#[cfg(feature = "api")]
-mod api;
 mod bench;
 #[cfg(feature = "codegen")]
 mod codegen;
+mod copy;
 mod crash;
 #[cfg(test)]
 mod fixture;
@@ -25,7 +24,6 @@ mod programs;
 mod projects;
 mod prove;
 mod release;
-mod semver;
 mod sh;
 mod sim;
 mod states;
@@ -35,12 +33,9 @@ mod upgrade;
 
 use std::process::ExitCode;
 
-/// The commits of the releases, oldest first. Their data, their peers and programs written against them work with every
-/// later version.
-const RELEASES: [&str; 10] = [
-    "33947b4", "cebf256", "6f79430", "4c74778", "4d61b38", "6b65bdc", "a41a732", "db32de9",
-    "1bd8608", "82323a8",
-];
+/// The commit of the latest release. Its running members, and the programs that its pages show, work with this version.
+/// The tests open the data of all releases from archives, so no task builds an earlier one.
+const RELEASE: &str = "4602a063";
 
 const USAGE: &str = "\
 usage: cargo xtask <task>
@@ -52,7 +47,8 @@ usage: cargo xtask <task>
   test NAME          the tests of one crate or example project, such as `wal` or `sql`, with all their seeds
   test MODULE::      the tests of the workspace whose names contain this text, such as `deploy::`
   prove matrix       single features, raft-rs's prost codec, rustdoc, the generators and the example projects
-  prove [part ...]   what takes longer: matrix features long delays schedules mistakes hosts states crashes disks
+  prove shown        the latest release's examples and pages against this tree: programs, names, flags and metrics
+  prove [part ...]   what takes longer: matrix shown features long delays schedules mistakes hosts states crashes disks
                      programs requests soak etcd backups procedures patroni docker kubernetes prometheus
                      without a part: all of them, and the tasks `planted` and `upgrade`
   prove PART OPTIONS one run of a part, as its options say:
@@ -70,8 +66,7 @@ usage: cargo xtask <task>
                      --seed FIRST   --count SEQUENCES   --jobs AT-ONCE   --compare-every SEEDS
     patroni          failovers of PostgreSQL
                      [--without-tls] [EARLIER-BINARY]
-  upgrade [--from COMMIT] [--seed N]
-                     three servers, hosts and members of a service from each release, or from COMMIT, to this version,
+  upgrade [--seed N] three servers, hosts and members of a service from the latest release to this version and back,
                      one by one under load; builds the old ones below target/
   planted [crate ...] [bug ...] | --shipped
                      deliberate bugs: each must be caught by its named test. --shipped: those that others shipped,
@@ -85,8 +80,6 @@ usage: cargo xtask <task>
                      --only A,B   --quick   --list   --dir DIR   --out DIR   --seconds N
   release --dry-run  builds each crate from its tarball, and runs the examples against those
   release --publish  uploads the tagged commit's crates to crates.io, dependencies first; run it again to resume
-  semver             compares the public API with the latest release; needs cargo-semver-checks
-  api COMMIT         writes tests/api anew, which compiles only while the public API of COMMIT holds
   codegen [--check]  Rust from crates/kv/proto and crates/etcd-proto/proto, and .cargo/eraftpb.desc (no protoc needed)";
 
 fn main() -> ExitCode {
@@ -112,20 +105,11 @@ fn run(args: &[String]) -> Result<(), String> {
         "fuzz" => fuzz::run(rest),
         "bench" => bench::run(rest),
         "release" => release::run(rest),
-        "semver" => semver::run(rest),
-        #[cfg(feature = "api")]
-        "api" => api::run(rest),
-        #[cfg(not(feature = "api"))]
-        "api" => with_feature("api", rest),
         "codegen" => codegen(rest),
         "help" | "--help" | "-h" => {
             println!("{USAGE}");
             Ok(())
         }
-
-        // Scripts may use these names of `prove crashes` and `prove states`, which the help does not list.
-        "crash" => crash::run(rest),
-        "crash-states" => states::run(rest),
         _ => Err(USAGE.to_owned()),
     }
 }
@@ -140,37 +124,9 @@ fn codegen(args: &[String]) -> Result<(), String> {
     codegen::run(&sh::root(), check).map_err(|error| error.to_string())
 }
 
+/// Builds xtask again with the feature `codegen`, and runs the task there.
 #[cfg(not(feature = "codegen"))]
 fn codegen(args: &[String]) -> Result<(), String> {
-    with_feature("codegen", args)
-}
-
-/// Builds xtask again with the feature that is named like `task`, and runs that task.
-#[cfg(not(all(feature = "api", feature = "codegen")))]
-fn with_feature(task: &str, args: &[String]) -> Result<(), String> {
-    let base = ["run", "--quiet", "--package", "xtask", "--features", task, "--", task];
+    let base = ["run", "--quiet", "--package=xtask", "--features=codegen", "--", "codegen"];
     sh::run(sh::cargo(&sh::root()).args(base).args(args))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A task refuses an unknown option before it builds anything, and its refusal shows which task was reached.
-    #[test]
-    fn an_unlisted_name_passes_its_options_to_the_task_of_the_listed_name() {
-        let names = [
-            ("crash", "prove crashes", "usage: cargo xtask prove crashes "),
-            ("crash-states", "prove states", "usage: cargo xtask prove states "),
-            ("prove upgrade", "upgrade", "usage: cargo xtask upgrade "),
-            ("prove planted", "planted", "--unknown is neither a bug nor a crate"),
-        ];
-        for (unlisted, listed, expected) in names {
-            for name in [unlisted, listed] {
-                let words = name.split(' ').chain(["--unknown", "1"]);
-                let refusal = run(&words.map(str::to_owned).collect::<Vec<_>>()).expect_err(name);
-                assert!(refusal.starts_with(expected), "{name}: {refusal}");
-            }
-        }
-    }
 }

@@ -6,31 +6,40 @@ use crate::steps::Steps;
 use crate::{projects, sh};
 use std::path::Path;
 
-/// Features of `tests/api`. Each set builds a crate as a user does, so that no other crate switches features on. Clippy
-/// lints that crate too, and the package demands the API that the release had with these features. Two crates share a
-/// set only if neither depends on the other.
-const ALONE: &[&str] = &[
-    "wal",
-    "membership,auth",
-    "kv",
-    "transport",
-    "wal-testing,transport-testing",
-    "transport-tls",
-    "transport-certificates",
-    "raftnode-protobuf-codec",
-    "raftnode-protobuf-codec,raftnode-wal",
-    "raftnode-protobuf-codec,raftnode-testing",
-    "raftnode-protobuf-codec,raftnode-tls",
-    "raftnode-protobuf-codec,raftnode-metrics",
-    "raftnode-protobuf-codec,raftnode-failpoints",
-    "grouplog-protobuf-codec,raft-storage-protobuf-codec",
-    "openraft-v0_10",
-    "openraft-v0_9",
-    "host,service",
-    "host-tls",
-    "host-metrics,service-metrics",
-    "service-testing,service-tls",
-    "server",
+/// Crates, each with the only features that are switched on. Cargo unifies features among the packages that one command
+/// selects, and those of dev-dependencies only when it builds tests. So a library that is selected alone is built as in
+/// a user's project.
+const ALONE: &[(&str, &str)] = &[
+    ("wal", ""),
+    ("wal", "testing"),
+    ("membership", ""),
+    ("auth", ""),
+    ("kv", ""),
+    ("transport", ""),
+    ("transport", "testing"),
+    ("transport", "tls"),
+    ("transport", "certificates"),
+    ("raftnode", "protobuf-codec"),
+    ("raftnode", "protobuf-codec,wal"),
+    ("raftnode", "protobuf-codec,testing"),
+    ("raftnode", "protobuf-codec,tls"),
+    ("raftnode", "protobuf-codec,metrics"),
+    ("raftnode", "protobuf-codec,failpoints"),
+    ("grouplog", "protobuf-codec"),
+    ("grouplog", "prost-codec"),
+    ("raft-storage", "protobuf-codec"),
+    ("raft-storage", "prost-codec"),
+    ("openraft", "v0_10"),
+    ("openraft", "v0_9"),
+    ("host", "protobuf-codec"),
+    ("host", "protobuf-codec,tls"),
+    ("host", "protobuf-codec,metrics"),
+    ("host", "prost-codec"),
+    ("service", "protobuf-codec"),
+    ("service", "protobuf-codec,metrics"),
+    ("service", "protobuf-codec,testing,tls"),
+    ("service", "prost-codec"),
+    ("server", ""),
 ];
 
 /// Selects the node and its inner crates with raft-rs's other codec, which needs a protoc.
@@ -43,7 +52,7 @@ pub(crate) const PROST: [&str; 6] = [
     "--features=prost-codec,wal,testing",
 ];
 
-/// Selects all that clippy checks with that codec.
+/// Selects the crates whose tests clippy also checks with that codec.
 const CLIPPY_WITH_PROST: &[&str] = &[
     "--package=oarlock-raftnode",
     "--package=oarlock-logstore",
@@ -52,17 +61,19 @@ const CLIPPY_WITH_PROST: &[&str] = &[
     "--package=oarlock-admission",
     "--package=oarlock-sessions",
     "--package=oarlock-sim",
-    "--package=oarlock-api",
     "--all-targets",
     "--no-default-features",
-    "--features=raftnode-prost-codec,raftnode-wal,raftnode-testing,grouplog-prost-codec",
-    "--features=raft-storage-prost-codec",
+    "--features=prost-codec,wal,testing",
 ];
 
 pub(crate) fn run(root: &Path, steps: &mut Steps) {
-    for features in ALONE {
-        let args = ["--package=oarlock-api", "--no-default-features", "--features", features];
-        steps.count(&format!("clippy: {features}"), || sh::clippy(root, &args));
+    for (name, features) in ALONE {
+        let step = format!("clippy: {name} [{features}]");
+        if features.contains("prost-codec") && !sh::has_protoc() {
+            steps.skip("protoc", &step);
+        } else {
+            steps.count(&step, || clippy_alone(root, &format!("oarlock-{name}"), features));
+        }
     }
     if sh::has_protoc() {
         steps.count("clippy: prost-codec", || sh::clippy(root, CLIPPY_WITH_PROST));
@@ -70,7 +81,7 @@ pub(crate) fn run(root: &Path, steps: &mut Steps) {
         steps.skip("protoc", "clippy: prost-codec");
     }
     steps.count("rustdoc", || rustdoc(root));
-    let generators = ["--package=xtask", "--features=api,codegen"];
+    let generators = ["--package=xtask", "--features=codegen"];
     steps.count("clippy: generators", || sh::clippy(root, &generators));
     steps.count("generated code", || check_generated_code(root));
     steps.count("clippy: example projects", || projects::clippy(root));
@@ -78,6 +89,10 @@ pub(crate) fn run(root: &Path, steps: &mut Steps) {
     let mut programs = build_with_prost(root, steps);
     programs.extend(projects::build(root, &root.join(projects::DIRECTORY), &["--locked"], steps));
     steps.run_side_by_side(&programs);
+}
+
+fn clippy_alone(root: &Path, package: &str, features: &str) -> Result<(), String> {
+    sh::clippy(root, &["--package", package, "--no-default-features", "--features", features])
 }
 
 fn rustdoc(root: &Path) -> Result<(), String> {
@@ -111,6 +126,30 @@ pub(crate) fn build_with_prost(root: &Path, steps: &mut Steps) -> Vec<Program> {
 mod tests {
     use super::*;
     use crate::fixture::Fixture;
+
+    /// The crate `user` needs a feature of `base`, but only another member and its own tests switch that on.
+    #[test]
+    fn a_crate_gets_no_features_from_other_members_or_from_its_tests() {
+        let package = |name: &str, rest: &str| {
+            format!("[package]\nname = \"{name}\"\nedition = \"2024\"\n{rest}")
+        };
+        let with_extra = "base = { path = \"../base\", features = [\"extra\"] }\n";
+        let user = format!(
+            "[features]\nextra = [\"base/extra\"]\n[dependencies]\nbase.path = \"../base\"\n\
+             [dev-dependencies]\n{with_extra}"
+        );
+        let fixture = Fixture::empty("alone")
+            .with("Cargo.toml", "[workspace]\nresolver = \"3\"\nmembers = [\"user\", \"other\"]\n")
+            .with("base/Cargo.toml", &package("base", "[features]\nextra = []\n"))
+            .with("base/src/lib.rs", "#[cfg(feature = \"extra\")]\npub struct Extra;\n")
+            .with("other/Cargo.toml", &package("other", &format!("[dependencies]\n{with_extra}")))
+            .with("other/src/lib.rs", "")
+            .with("user/Cargo.toml", &package("user", &user))
+            .with("user/src/lib.rs", "pub use base::Extra;\n");
+
+        clippy_alone(fixture.root(), "user", "extra").expect("the feature is passed on");
+        clippy_alone(fixture.root(), "user", "").expect_err("nothing switches the feature on");
+    }
 
     #[test]
     fn broken_doc_links_are_seen() {

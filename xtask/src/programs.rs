@@ -127,6 +127,7 @@ mod tests {
             r#"{"reason":"build-finished","success":true}"#,
             "\n",
         );
+
         let log = Program {
             name: "log".into(),
             path: "/t/log-1e".into(),
@@ -134,6 +135,7 @@ mod tests {
             kind: Kind::Tests,
         };
         assert_eq!(programs(output), Ok(vec![log]));
+
         programs(&(output.to_owned() + &output.replace("/w/wal", "/w/kv")))
             .expect_err("one path for two");
         programs("{not json").expect_err("unreadable");

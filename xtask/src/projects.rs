@@ -22,6 +22,19 @@ fn buildable() -> &'static [&'static str] {
     if sh::capture(&mut protoc).is_ok() { &[] } else { &["--workspace", "--exclude", NEEDS_PROTOC] }
 }
 
+/// As [`buildable`], and names the project that is left out.
+pub(crate) fn select_buildable(steps: &mut Steps) -> &'static [&'static str] {
+    let selection = buildable();
+    if !selection.is_empty() {
+        skip_for_protoc(steps);
+    }
+    selection
+}
+
+fn skip_for_protoc(steps: &mut Steps) {
+    steps.skip("protoc with libprotobuf-dev", &format!("the example {NEEDS_PROTOC}"));
+}
+
 /// The directories of the projects, relative to `root` and sorted.
 pub(crate) fn find(root: &Path) -> Result<Vec<PathBuf>, String> {
     let parent = root.join(DIRECTORY);
@@ -46,7 +59,7 @@ pub(crate) fn build(root: &Path, dir: &Path, args: &[&str], steps: &mut Steps) -
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let are_all = dir.ends_with(DIRECTORY);
     if !buildable().is_empty() && (are_all || name == NEEDS_PROTOC) {
-        steps.skip("protoc with libprotobuf-dev", &format!("the example {NEEDS_PROTOC}"));
+        skip_for_protoc(steps);
         if !are_all {
             return Vec::new();
         }

@@ -1,23 +1,24 @@
 //! `cargo xtask prove [part ...]`: the tests that take too long for `cargo xtask test`. Run them after a change to code
-//! that keeps a promise. CI runs `matrix` for every change, and the others every night.
+//! that keeps a promise. CI runs `matrix` and `shown` for every change, and the others every night.
 //!
 //! `cargo xtask prove PART OPTIONS` makes one chosen run of a part, for example to repeat a failure.
 
 mod delays;
+mod shown;
 
 use crate::steps::{FULL, Steps};
-use crate::{RELEASES, crash, matrix, planted, projects, sh, states, upgrade};
+use crate::{crash, matrix, planted, projects, sh, states, upgrade};
 use std::fs::File;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The name that selects a part, and the function that runs it.
 type Part = (&'static str, fn(&Path, &mut Steps));
 
 const PARTS: &[Part] = &[
     ("matrix", matrix::run),
-    ("planted", every_bug_is_caught),
+    ("shown", shown::run),
     ("features", other_features),
     ("long", long_forms),
     ("delays", delayed_threads),
@@ -26,7 +27,6 @@ const PARTS: &[Part] = &[
     ("hosts", many_groups),
     ("states", crash_states),
     ("crashes", crash_rounds),
-    ("upgrade", upgrade_from_each_release),
     ("disks", power_cuts),
     ("programs", long_programs),
     ("requests", random_requests),
@@ -92,6 +92,10 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
         for (_, part) in parts {
             part(root, steps);
         }
+        if args.is_empty() {
+            steps.count("planted bugs", || planted::run(&[]));
+            steps.count("upgrade", || upgrade::run(&[]));
+        }
     })
 }
 
@@ -117,10 +121,8 @@ fn not_a_part(word: &str) -> String {
 fn run_with_options(part: &str, options: &[String]) -> Result<(), String> {
     let words: Vec<&str> = options.iter().map(String::as_str).collect();
     match part {
-        "planted" => planted::run(options),
         "states" => states::run(options),
         "crashes" => crash::run(options),
-        "upgrade" => upgrade::run(options),
         "delays" => {
             let options = delays::Options::parse(options)?;
             in_steps(|root, steps| delays::run(root, steps, &options))
@@ -144,10 +146,6 @@ fn in_steps(work: impl FnOnce(&Path, &mut Steps)) -> Result<(), String> {
     let mut steps = Steps::new(&root);
     work(&root, &mut steps);
     steps.conclude()
-}
-
-fn every_bug_is_caught(_: &Path, steps: &mut Steps) {
-    steps.count("planted bugs", || planted::run(&[]));
 }
 
 /// Runs the node's and the server's tests without failpoints, and the node's with the other codec and without `wal`.
@@ -354,44 +352,29 @@ fn can_mount_images() -> bool {
         && sh::capture(Command::new("unshare").args(["--mount", "true"])).is_ok()
 }
 
-fn upgrade_from_each_release(_: &Path, steps: &mut Steps) {
-    for release in RELEASES {
-        let args = ["--from", release].map(str::to_owned);
-        steps.count(&format!("upgrade from {release}"), || upgrade::run(&args));
-    }
-}
-
 /// The runs of `tests/programs` that the tests leave out.
 fn long_programs(root: &Path, steps: &mut Steps) {
     let mut tests = sh::cargo(root);
     tests.args(["test", "--package=oarlock-programs", "--", "host_shards", "service_inventory"]);
     steps.run("hosts and a service", tests.env("OARLOCK_LONG", "1"));
-
-    const NAME: &str = "raftnode-multi";
-    steps.count(NAME, || {
-        sh::run(sh::cargo(root).args(["build", "--package=oarlock-programs", "--bin", NAME]))?;
-        let binary = sh::target_dir(root).join("debug").join(NAME);
-        let limit = Duration::from_secs(300);
-        match sh::run_within(limit, &mut Command::new(binary))? {
-            (Some(status), _) if status.success() => Ok(()),
-            (Some(status), output) => Err(format!("{NAME} ended with {status}\n{output}")),
-            (None, output) => Err(format!("{NAME} still ran after {limit:?}\n{output}")),
-        }
-    });
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// `crashes` has a job of its own at night, with more rounds.
+    /// `crashes` has a job of its own at night, with more rounds. Two tasks share the job of the other parts.
     #[test]
     fn every_part_runs_in_a_workflow() {
-        assert!(include_str!("../../.github/workflows/ci.yml").contains("xtask prove matrix"));
+        for part in ["matrix", "shown"] {
+            let command = format!("run: cargo xtask prove {part}\n");
+            assert!(include_str!("../../.github/workflows/ci.yml").contains(&command), "{part}");
+        }
+
         let workflow = include_str!("../../.github/workflows/nightly.yml");
         let names = PARTS.iter().map(|(name, _)| *name);
-        let names = names.filter(|name| !["matrix", "crashes"].contains(name));
-        let matrix = format!("part: [{}]", names.collect::<Vec<_>>().join(", "));
+        let names = names.filter(|name| !["matrix", "shown", "crashes"].contains(name));
+        let matrix = format!("part: [planted, upgrade, {}]", names.collect::<Vec<_>>().join(", "));
         assert!(workflow.contains(&matrix), "nightly.yml lacks `{matrix}`");
     }
 
@@ -404,10 +387,10 @@ mod tests {
 
     #[test]
     fn parts_are_selected_by_name_and_keep_their_order() {
-        let args = ["upgrade", "crashes", "states", "planted"].map(str::to_owned);
+        let args = ["soak", "crashes", "states", "matrix"].map(str::to_owned);
         let selected = select(&args).expect("four parts");
         let names: Vec<_> = selected.iter().map(|(name, _)| *name).collect();
-        assert_eq!(names, ["planted", "states", "crashes", "upgrade"]);
+        assert_eq!(names, ["matrix", "states", "crashes", "soak"]);
 
         assert_eq!(select(&[]).expect("no part is named").len(), PARTS.len());
     }

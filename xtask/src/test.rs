@@ -36,7 +36,7 @@ const SMOKE: &str = "smoke";
 const DOCTESTS: [&str; 4] = ["--doc", "--no-fail-fast", "--", "--quiet"];
 
 const LEFT_TO_REST: &str = "left to `cargo xtask test --rest`, which `--all` and `.ci/run` include: the tests of \
-                            the simulator, the service, the host and the server, and the released programs";
+                            the simulator, the service, the host and the server, and the data of releases";
 const LEFT_TO_FIRST: &str = "left to `cargo xtask test`: the log, membership, the transport and the node, the \
                              README's program, and three servers under `kill -9`";
 const LEFT_TO_PROVE: &str = "left to `cargo xtask prove`: single features, the prost codec and the example projects \

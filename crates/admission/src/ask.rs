@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_membership::Cluster;
-use oarlock_transport::{QUERY_MEMBERS, QueryError, Refusal, TcpOptions, query_with};
+use oarlock_transport::{QUERY_MEMBERS, QueryError, Refusal, TcpOptions, query};
 
 use crate::log;
 use crate::network::{Network, Query};
@@ -15,20 +15,15 @@ const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::welcome";
 /// Queries the member list at each of these lists of URLs, and returns the clusters in the same order. `None` if a
 /// member does not answer, or does not know any members yet.
 ///
-/// All are queried at the same time, so this blocks for at most about `patience`.
-#[must_use]
-pub fn ask_members(members: &[Vec<String>], patience: Duration) -> Vec<Option<Cluster>> {
-    ask_members_with(&TcpOptions::new(), members, patience)
-}
-
-/// As [`ask_members`], with the certificates in these options for URLs that begin with `https`.
+/// All are queried at the same time, so this blocks for at most about `max_wait`. `options` has the certificates
+/// for URLs that begin with `https`.
 #[must_use]
 pub fn ask_members_with(
     options: &TcpOptions,
     members: &[Vec<String>],
-    patience: Duration,
+    max_wait: Duration,
 ) -> Vec<Option<Cluster>> {
-    ask_all(members, |urls| query_with(options, urls, QUERY_MEMBERS, Bytes::new(), patience))
+    ask_all(members, |urls| query(options, urls, QUERY_MEMBERS, Bytes::new(), max_wait))
 }
 
 /// Asks all members at the same time, each on a new thread.
@@ -40,7 +35,7 @@ pub fn ask_all<T: Sync>(
 }
 
 /// Asks each member on a thread of its own, or on this one if none can be started.
-pub(crate) fn in_parallel<M: Sync, A: Send>(members: &[M], ask: impl Fn(&M) -> A + Sync) -> Vec<A> {
+pub fn in_parallel<M: Sync, A: Send>(members: &[M], ask: impl Fn(&M) -> A + Sync) -> Vec<A> {
     let ask = &ask;
     thread::scope(|scope| {
         let mut threads = Vec::new();
@@ -80,7 +75,7 @@ pub(crate) struct Asker<'a> {
 
 impl Asker<'_> {
     /// How long to wait for a peer that only has to finish its start, or for an election.
-    pub(crate) fn patience(self) -> Duration {
+    pub(crate) fn silence_timeout(self) -> Duration {
         5 * self.timeout
     }
 

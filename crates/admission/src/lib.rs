@@ -6,7 +6,7 @@
 use oarlock_logstore::log_scope::macros as log;
 
 mod ask;
-pub use ask::{ask_all, ask_members, ask_members_with};
+pub use ask::{ask_all, ask_members_with, in_parallel};
 
 mod fitness;
 pub use fitness::Fitness;

@@ -1,6 +1,6 @@
 //! The clock and the sockets of a member that asks its peers, as traits.
 //!
-//! The questions are `async fn`s, so that a simulator can interleave those of many members in one thread, and kill a
+//! The queries are `async fn`s, so that a simulator can interleave those of many members in one thread, and kill a
 //! member at any of them. No runtime is involved: over TCP, each call blocks and returns a future that is ready.
 //!
 //! A join takes several queries that depend on each other. As states of the pure plan, they would hide the order of the
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_transport::{Identity, PeerInfo, QueryError, TcpError};
-use oarlock_wire::LogSummary;
+use oarlock_wire::{Hello, LogSummary};
 
 /// How many peers a member without a node keeps track of.
 pub(crate) const MAX_PEERS: usize = 256;
@@ -30,14 +30,14 @@ pub fn answer_timeout(election_timeout: Duration) -> Duration {
 /// The result of a call that takes time.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
-/// A question to one member.
+/// A query to one member.
 #[derive(Clone, Debug)]
 pub struct Query {
     /// The member's URLs, which are tried in turn.
     pub urls: Vec<String>,
     /// The kind of the query.
     pub kind: &'static str,
-    /// The question.
+    /// The query.
     pub payload: Bytes,
     /// How long the attempt at each URL may take.
     pub timeout: Duration,
@@ -101,7 +101,12 @@ impl Diallers {
     pub fn add_fellow(&mut self, peer: &PeerInfo) {
         if self.fellows.len() < MAX_PEERS {
             self.fellows.insert(peer.id, peer.urls.clone());
-            self.summaries.extend(LogSummary::of(&peer.hello).map(|summary| (peer.id, summary)));
+            self.summaries.extend(
+                Hello::decode(peer.hello.clone())
+                    .ok()
+                    .and_then(|hello| hello.summary)
+                    .map(|summary| (peer.id, summary)),
+            );
         }
     }
 

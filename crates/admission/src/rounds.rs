@@ -59,7 +59,7 @@ pub(crate) struct Evidence {
     /// The URLs of other members at which a joiner has reached itself, as at `localhost`.
     #[cfg_attr(not(feature = "wal"), expect(dead_code, reason = "only `setup` joins"))]
     pub(crate) leading_here: Vec<String>,
-    /// The members that dialled before the questions, so that their answers are newer than their dials.
+    /// The members that dialled before the queries, so that their answers are newer than their dials.
     pub(crate) diallers: Diallers,
     /// How long the member had listened by then.
     pub(crate) listened: Duration,
@@ -67,7 +67,7 @@ pub(crate) struct Evidence {
     /// may be one of the peers.
     pub(crate) survivor_asked: Option<Duration>,
     /// Whether a process accepts connections without answering, as a server does while it reads its log. After
-    /// [`Asker::patience`] it counts as silent.
+    /// [`Asker::silence_timeout`] it counts as silent.
     pub(crate) is_peer_busy: bool,
 }
 
@@ -86,6 +86,9 @@ pub(crate) enum Next<T, E> {
     Listen,
     /// Another round. The text is logged, and the error is returned once the timeout has passed.
     Wait(String, E),
+    /// Another round. The text is logged, and the timeout begins anew.
+    #[cfg_attr(not(feature = "wal"), expect(dead_code, reason = "only `setup` awaits founders"))]
+    WaitWithoutEnd(String),
 }
 
 impl<'a> Rounds<'a> {
@@ -129,6 +132,7 @@ impl<'a> Rounds<'a> {
         let mut survivor_asked = None;
         let mut last_answers = BTreeMap::new();
         let mut waits_since = began;
+        let mut timeout_began = began;
         let mut logged: Option<(String, bool)> = None;
         loop {
             let listened = network.now().saturating_sub(began);
@@ -144,7 +148,7 @@ impl<'a> Rounds<'a> {
                 survivor_asked = None;
             }
 
-            let is_peer_busy = listened < self.asker.patience()
+            let is_peer_busy = listened < self.asker.silence_timeout()
                 && peers.iter().any(|peer| matches!(peer.answer, Err(QueryError::Broken { .. })));
             let evidence = Evidence {
                 peers,
@@ -157,22 +161,31 @@ impl<'a> Rounds<'a> {
             };
             let next = decide(evidence, &mut self.urls).await?;
 
-            let left = began.saturating_add(self.timeout).saturating_sub(network.now());
-            match next {
+            let left = timeout_began.saturating_add(self.timeout).saturating_sub(network.now());
+            let wait = match next {
                 Next::Done(result) => return Ok(result),
-                Next::Listen => waits_since = network.now(),
-                Next::Wait(_, error) if left.is_zero() => return Err(error),
-                Next::Wait(..) if network.now() < waits_since + BRIEF_WAIT => {}
-                Next::Wait(reason, _) => {
-                    let is_long = listened > USUAL_WAIT;
-                    let is_new = logged
-                        .as_ref()
-                        .is_none_or(|(before, was_long)| *before != reason || *was_long != is_long);
-                    if is_new {
-                        log_wait(&reason, is_long, left);
-                    }
-                    logged = Some((reason, is_long));
+                Next::Listen => {
+                    waits_since = network.now();
+                    None
                 }
+                Next::Wait(_, error) if left.is_zero() => return Err(error),
+                Next::Wait(reason, _) => Some((reason, Some(left))),
+                Next::WaitWithoutEnd(reason) => {
+                    timeout_began = network.now();
+                    Some((reason, None))
+                }
+            };
+
+            if let Some((reason, left)) = wait.filter(|_| network.now() >= waits_since + BRIEF_WAIT)
+            {
+                let is_long = listened > USUAL_WAIT;
+                let is_new = logged
+                    .as_ref()
+                    .is_none_or(|(before, was_long)| *before != reason || *was_long != is_long);
+                if is_new {
+                    log_wait(&reason, is_long, left);
+                }
+                logged = Some((reason, is_long));
             }
             network.sleep(RETRY_PAUSE).await;
         }
@@ -180,7 +193,7 @@ impl<'a> Rounds<'a> {
 
     /// The URLs of the joiners among `peers` that answer with this member's own `nonce`.
     async fn urls_answering(&self, nonce: Option<&Bytes>, peers: &[Peer]) -> Vec<String> {
-        let joiners = peers.iter().filter(|peer| peer.answer.as_ref().is_ok_and(is_joiner));
+        let joiners = peers.iter().filter(|peer| peer.waits_to_join());
         let urls: Vec<_> = joiners.map(|peer| peer.url.clone()).collect();
         if nonce.is_none() || urls.is_empty() {
             return Vec::new();
@@ -232,8 +245,8 @@ impl<'a> Rounds<'a> {
 
     async fn ask(&self) -> Vec<Peer> {
         let Self { asker, urls, log, .. } = self;
-        let question = log.as_ref().map(|(question, _)| question.clone()).unwrap_or_default();
-        let ends = asker.ask_each(urls, QUERY_LOG_END, question).await;
+        let request = log.as_ref().map(|(request, _)| request.clone()).unwrap_or_default();
+        let ends = asker.ask_each(urls, QUERY_LOG_END, request).await;
         let is_running = ends.iter().map(Result::is_ok);
         let lists = asker.follow_up(urls.iter().zip(is_running), QUERY_MEMBERS).await;
         let has_no_node = ends.iter().zip(&lists).map(|both| matches!(both, (Ok(_), Ok(None))));
@@ -254,9 +267,11 @@ fn encoded(nonce: u64) -> Bytes {
     nonce.to_string().into()
 }
 
-fn log_wait(reason: &str, is_long: bool, left: Duration) {
-    let seconds = left.as_secs_f64().ceil();
-    let line = format!("{reason}; trying again for {seconds} s");
+fn log_wait(reason: &str, is_long: bool, left: Option<Duration>) {
+    let line = match left {
+        Some(left) => format!("{reason}; trying again for {} s", left.as_secs_f64().ceil()),
+        None => reason.to_owned(),
+    };
     if is_long {
         log::warn!(target: LOG_TARGET, "{line}");
     } else {
@@ -305,6 +320,11 @@ impl Peer {
             Ok(Answer::Member(cluster)) => Some(cluster),
             _ => None,
         }
+    }
+
+    /// Whether the peer asks for admission.
+    pub(crate) fn waits_to_join(&self) -> bool {
+        self.answer.as_ref().is_ok_and(is_joiner)
     }
 
     /// Whether the peer has a log and reports no members, as before its replay, its repair or its rescue.

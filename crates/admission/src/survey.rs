@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use oarlock_core::Config;
 use oarlock_core::bootstrap::{Admission, Unwelcome};
 use oarlock_transport::{Identity, TcpError, TcpOptions, TcpTransport};
 
@@ -15,15 +16,13 @@ use crate::tcp::{TcpNetwork, TcpPort, block_on};
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Queries a starting member's peers until its [`Admission`] has decided whether the member may start. `NodeSetup` does
-/// that by itself. Use [`Admission::found`] only if the log is not
+/// that by itself. Use [`Admission::bootstrap`] only if the log is not
 /// [initialised](oarlock_core::bootstrap::is_initialised), because it refuses a member that has run. Bind the node's
 /// own transport afterwards.
 ///
-/// **It guards only members that use [`TcpTransport`].** Peers with another protocol count as silent, so an initial
-/// member that has lost its directory would pass, and acknowledge writes that are then lost. Prefer to
-/// [share your service's port](oarlock_transport::PREFACE_PREFIX) with `TcpTransport`. With a transport of your own,
-/// bootstrap only when the operator asks for it. Before that, listen for longer than your peers pause between two
-/// dials, and do not bootstrap if a member of an earlier cluster dials.
+/// **It asks only members that use [`TcpTransport`].** Peers with another protocol count as silent. With a transport of
+/// your own, keep [`Config::founding_delay`], during which the node itself listens. Otherwise that delay may be zero
+/// after a survey.
 ///
 /// ```no_run
 /// use oarlock_raftnode::bootstrap::{Admission, Boot, Survey};
@@ -31,7 +30,7 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// let cluster = Cluster::from_initial("token", &[("a", ["http://10.0.0.1:2380"])])?;
 /// let id = cluster.member_by_name("a").expect("listed").id;
 /// let bind = |identity| TcpTransport::bind(identity, "10.0.0.1:2380", TcpOptions::new());
-/// Survey::new(TcpOptions::new()).run(&mut Admission::found(id, &cluster), bind)?;
+/// Survey::new(TcpOptions::new()).run(&mut Admission::bootstrap(id, &cluster), bind)?;
 /// let how = Boot::New { id, cluster };
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -59,7 +58,7 @@ oarlock_logstore::debug_as_message!(SurveyError);
 
 impl Survey {
     /// The default of [`founding_delay`](Self::founding_delay). Members dial a lost peer at least every two seconds.
-    pub const FOUNDING_DELAY: Duration = Duration::from_millis(2500);
+    pub const FOUNDING_DELAY: Duration = Config::DEFAULT_FOUNDING_DELAY;
 
     /// A survey that asks with these options, such as certificates for `https` URLs.
     pub const fn new(options: TcpOptions) -> Self {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use oarlock_transport::{
     FrameFault, Handler, Identity, Lane, PeerInfo, QueryError, Refusal, TcpError, TcpOptions,
-    TcpTransport, query_with,
+    TcpTransport,
 };
 use parking_lot::Mutex;
 
@@ -71,7 +71,13 @@ impl Network for TcpNetwork {
         let answers = in_parallel(&queries, |query| {
             // The transport divides the time between the URLs.
             let timeout = query.timeout * query.urls.len() as u32;
-            query_with(&self.options, &query.urls, query.kind, query.payload.clone(), timeout)
+            oarlock_transport::query(
+                &self.options,
+                &query.urls,
+                query.kind,
+                query.payload.clone(),
+                timeout,
+            )
         });
         Box::pin(ready(answers))
     }

@@ -75,33 +75,50 @@ impl fmt::Debug for TokenHash {
     }
 }
 
-/// One line for people, without hashes. Names and keys are quoted and escaped.
+/// The most characters of a name, and bytes of a key, that a line shows.
+const MAX_SHOWN: usize = 200;
+
+/// One line for people, without hashes. Names and keys are quoted, escaped and shortened.
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Enable => f.write_str("enable users"),
             Self::Disable => f.write_str("disable users"),
-            Self::AddUser { user, .. } => write!(f, "add user {user:?}"),
-            Self::DeleteUser { user } => write!(f, "delete user {user:?}"),
-            Self::ChangePassword { user, .. } => write!(f, "change the password of user {user:?}"),
-            Self::GrantRole { user, role } => write!(f, "grant role {role:?} to user {user:?}"),
-            Self::RevokeRole { user, role } => write!(f, "revoke role {role:?} from user {user:?}"),
-            Self::AddRole { role } => write!(f, "add role {role:?}"),
-            Self::DeleteRole { role } => write!(f, "delete role {role:?}"),
+            Self::AddUser { user, .. } => write!(f, "add user {}", name(user)),
+            Self::DeleteUser { user } => write!(f, "delete user {}", name(user)),
+            Self::ChangePassword { user, .. } => {
+                write!(f, "change the password of user {}", name(user))
+            }
+            Self::GrantRole { user, role } => {
+                write!(f, "grant role {} to user {}", name(role), name(user))
+            }
+            Self::RevokeRole { user, role } => {
+                write!(f, "revoke role {} from user {}", name(role), name(user))
+            }
+            Self::AddRole { role } => write!(f, "add role {}", name(role)),
+            Self::DeleteRole { role } => write!(f, "delete role {}", name(role)),
             Self::GrantPermission { role, permission: Permission { access, key, range_end } } => {
-                write!(f, "grant {access:?} on {} to role {role:?}", describe_range(key, range_end))
+                write!(f, "grant {access:?} on {} to role {}", range(key, range_end), name(role))
             }
             Self::RevokePermission { role, key, range_end } => {
-                write!(f, "revoke {} from role {role:?}", describe_range(key, range_end))
+                write!(f, "revoke {} from role {}", range(key, range_end), name(role))
             }
             Self::Login { .. } => f.write_str("log in"),
         }
     }
 }
 
-fn describe_range(key: &[u8], end: &[u8]) -> String {
-    if end.is_empty() {
-        return format!("\"{}\"", key.escape_ascii());
+fn name(text: &str) -> String {
+    match text.char_indices().nth(MAX_SHOWN) {
+        Some((end, _)) => format!("{:?}...", &text[..end]),
+        None => format!("{text:?}"),
     }
-    format!("\"{}\" to \"{}\"", key.escape_ascii(), end.escape_ascii())
+}
+
+fn range(key: &[u8], end: &[u8]) -> String {
+    let shown = |key: &[u8]| match key.split_at_checked(MAX_SHOWN) {
+        Some((start, [_, ..])) => format!("\"{}\"...", start.escape_ascii()),
+        _ => format!("\"{}\"", key.escape_ascii()),
+    };
+    if end.is_empty() { shown(key) } else { format!("{} to {}", shown(key), shown(end)) }
 }

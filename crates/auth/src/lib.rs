@@ -17,5 +17,7 @@ pub use rights::{Identity, Rights};
 mod users;
 pub use users::{ROOT, User, Users};
 
+mod merged;
+mod ranges;
 mod record;
 mod table;

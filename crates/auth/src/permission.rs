@@ -1,11 +1,13 @@
 //! Permissions on ranges of keys, and the roles that hold them.
 
-use std::{borrow::Cow, ops::Range};
+use std::fmt;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use rpds::RedBlackTreeMapSync;
 
-/// The end of a range that has none, as etcd writes it.
-const OPEN_END: &[u8] = b"\0";
+use crate::ranges::{Layer, Layers, OPEN_END};
+use crate::table::item_bytes;
 
 /// What a permission allows, or a request needs. The numbers are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,93 +57,19 @@ impl Permission {
         !self.key.is_empty() && (has_keys || self.key < self.range_end)
     }
 
-    pub(crate) fn range(&self) -> (&[u8], &[u8]) {
-        (&self.key, &self.range_end)
-    }
-}
-
-/// The end of a range. The order of the variants makes an open end the greatest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum End<K> {
-    Before(K),
-    Open,
-}
-
-/// Ranges that ascend, and neither overlap nor touch. Their bounds share one buffer, so that a search takes few cache
-/// misses: each range's first key, and then its end, unless that is open.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ranges {
-    keys: Vec<u8>,
-    /// The place of each bound in `keys`.
-    bounds: Vec<Range<usize>>,
-}
-
-impl Ranges {
-    /// The union of permissions that ascend by key.
-    fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
-        let mut ranges: Vec<(_, End<Cow<'_, [u8]>>)> = Vec::new();
-        for Permission { key, range_end, .. } in permissions {
-            let end = match &range_end[..] {
-                [] => End::Before([key, &b"\0"[..]].concat().into()),
-                OPEN_END => End::Open,
-                end => End::Before(end.into()),
-            };
-            match ranges.last_mut() {
-                Some((_, last)) if End::Before(key[..].into()) <= *last => {
-                    *last = end.max(last.clone());
-                }
-                _ => ranges.push((&key[..], end)),
-            }
-        }
-
-        let mut packed = Self::default();
-        for (key, end) in ranges {
-            packed.push(key);
-            if let End::Before(end) = end {
-                packed.push(&end);
-            }
-        }
-        packed
-    }
-
-    fn push(&mut self, bound: &[u8]) {
-        self.bounds.push(self.keys.len()..self.keys.len() + bound.len());
-        self.keys.extend_from_slice(bound);
-    }
-
-    /// The end of the range that holds `key`.
-    pub(crate) fn end_after(&self, key: &[u8]) -> Option<End<&[u8]>> {
-        // First keys and ends alternate, so an odd number of bounds up to `key` means that it is within a range.
-        let passed = self.bounds.partition_point(|place| self.bound(place) <= key);
-        if passed.is_multiple_of(2) {
-            return None;
-        }
-        match self.bounds.get(passed) {
-            Some(place) => Some(End::Before(self.bound(place))),
-            None => Some(End::Open),
-        }
-    }
-
-    fn bound(&self, place: &Range<usize>) -> &[u8] {
-        &self.keys[place.clone()]
-    }
-}
-
-/// The end of a request's range; `None` for a single key.
-pub(crate) fn end_of(range_end: &[u8]) -> Option<End<&[u8]>> {
-    match range_end {
-        [] => None,
-        OPEN_END => Some(End::Open),
-        end => Some(End::Before(end)),
+    fn range(&self) -> (Bytes, Bytes) {
+        (self.key.clone(), self.range_end.clone())
     }
 }
 
 /// A set of permissions.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default)]
 pub struct Role {
-    permissions: Vec<Permission>,
-    readable: Ranges,
-    writable: Ranges,
+    /// By key and end.
+    permissions: RedBlackTreeMapSync<(Bytes, Bytes), Access>,
+    bytes: u64,
+    /// The keys that the permissions allow. They are indexed at the first check, so that a replay of changes does not.
+    layers: OnceLock<Layers>,
 }
 
 impl Role {
@@ -149,35 +77,78 @@ impl Role {
     /// of them does. Permissions with an empty range, which old versions of etcd accepted, allow nothing and are left
     /// out.
     #[must_use]
-    pub fn new(mut permissions: Vec<Permission>) -> Self {
-        permissions.retain(Permission::is_valid);
-        permissions.sort_by(|a, b| a.range().cmp(&b.range()));
-        permissions.dedup_by(|later, kept| {
-            let is_same = later.range() == kept.range();
-            if is_same && later.access != kept.access {
-                kept.access = Access::ReadWrite;
+    pub fn new(permissions: Vec<Permission>) -> Self {
+        let mut role = Self::default();
+        for mut permission in permissions.into_iter().filter(Permission::is_valid) {
+            if role.access_to(&permission).is_some_and(|access| access != permission.access) {
+                permission.access = Access::ReadWrite;
             }
-            is_same
-        });
-
-        let readable =
-            Ranges::of(permissions.iter().filter(|permission| permission.access != Access::Write));
-        let writable =
-            Ranges::of(permissions.iter().filter(|permission| permission.access != Access::Read));
-        Self { permissions, readable, writable }
+            role.grant(&permission);
+        }
+        role
     }
 
     /// The permissions, ascending by key and end.
-    #[must_use]
-    pub fn permissions(&self) -> &[Permission] {
-        &self.permissions
+    pub fn permissions(&self) -> impl Iterator<Item = Permission> {
+        self.permissions.iter().map(|((key, range_end), access)| Permission {
+            access: *access,
+            key: key.clone(),
+            range_end: range_end.clone(),
+        })
     }
 
-    pub(crate) fn readable(&self) -> &Ranges {
-        &self.readable
+    /// The access that was granted to exactly the range of `permission`.
+    pub(crate) fn access_to(&self, permission: &Permission) -> Option<Access> {
+        self.permissions.get(&permission.range()).copied()
     }
 
-    pub(crate) fn writable(&self) -> &Ranges {
-        &self.writable
+    /// Adds `permission`, in place of one with the same range.
+    pub(crate) fn grant(&mut self, permission: &Permission) {
+        let former = self.access_to(permission);
+        self.permissions.insert_mut(permission.range(), permission.access);
+        if former.is_none() {
+            self.bytes += item_bytes(permission.key.len() + permission.range_end.len());
+        }
+
+        let takes_nothing = permission.access == Access::ReadWrite
+            || former.is_none_or(|former| former == permission.access);
+        match self.layers.get_mut() {
+            Some(layers) if takes_nothing => {
+                layers.push(Layer::of([(&permission.range(), &permission.access)]));
+            }
+            _ => self.layers = OnceLock::new(),
+        }
+    }
+
+    /// Removes the permission with this range. Returns whether there was one.
+    pub(crate) fn revoke(&mut self, key: &Bytes, range_end: &Bytes) -> bool {
+        let was_granted = self.permissions.remove_mut(&(key.clone(), range_end.clone()));
+        if was_granted {
+            self.bytes -= item_bytes(key.len() + range_end.len());
+            self.layers = OnceLock::new();
+        }
+        was_granted
+    }
+
+    pub(crate) const fn permission_bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn layers(&self) -> &[Arc<Layer>] {
+        self.layers.get_or_init(|| Layers::new(Layer::of(&self.permissions))).as_slice()
+    }
+}
+
+impl PartialEq for Role {
+    fn eq(&self, other: &Self) -> bool {
+        self.permissions == other.permissions
+    }
+}
+
+impl Eq for Role {}
+
+impl fmt::Debug for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.permissions()).finish()
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 
 use crate::table::Row;
-use crate::users::MAX_REVISION;
+use crate::users::{MAX_REVISION, RoleNames};
 use crate::{Access, Change, DecodeError, PasswordHash, Permission, Role, TokenHash, User, Users};
 
 #[derive(Message)]
@@ -130,8 +130,7 @@ impl Users {
             let UserRecord { name, password, roles, created, password_since } =
                 UserRecord::decode(user).map_err(|_| MALFORMED)?;
             let password = password.as_deref().map(PasswordHash::new);
-            let user =
-                User { password, roles: roles.into_iter().collect(), created, password_since };
+            let user = User { password, roles: RoleNames::of(roles), created, password_since };
             all.add_user(&name, user).map_err(|_| MISNAMED)?;
         }
 
@@ -236,11 +235,15 @@ impl Row for User {
         let record = UserRecord {
             name: name.to_owned(),
             password: self.password.as_ref().map(|hash| hash.0.clone()),
-            roles: self.roles.iter().cloned().collect(),
+            roles: self.roles().map(str::to_owned).collect(),
             created: self.created,
             password_since: self.password_since,
         };
         record.encode_to_vec()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.roles.bytes + self.password.as_ref().map_or(0, |hash| hash.0.len() as u64)
     }
 }
 
@@ -248,8 +251,12 @@ impl Row for Role {
     const SEED: u64 = 2;
 
     fn record(&self, name: &str) -> Vec<u8> {
-        let permissions = self.permissions().iter().map(PermissionRecord::of).collect();
+        let permissions = self.permissions().map(|it| PermissionRecord::of(&it)).collect();
         RoleRecord { name: name.to_owned(), permissions }.encode_to_vec()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.permission_bytes()
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::permission::{End, Ranges, end_of};
+use crate::merged::FEW_ROLES;
+use crate::ranges::{End, Layer, Ranges, end_of};
 use crate::{Access, AuthError, ROOT, Role, User, Users};
 
 /// The caller of a request, after its credentials were verified.
@@ -56,8 +57,8 @@ impl Identity {
 #[derive(Clone, Copy, Debug)]
 pub struct Rights<'a> {
     users: &'a Users,
-    /// `None` for a caller that may do everything.
-    user: Option<&'a User>,
+    /// The user with its name; `None` for a caller that may do everything.
+    user: Option<(&'a str, &'a User)>,
 }
 
 impl Users {
@@ -92,11 +93,11 @@ impl Users {
             Identity::Server => None,
             Identity::Anonymous => return Err(AuthError::UserEmpty),
             Identity::User { name, revision } => {
-                let user = self.user(name).ok_or(AuthError::PermissionDenied)?;
+                let (name, user) = self.users.get_named(name).ok_or(AuthError::PermissionDenied)?;
                 if *revision < since(user) {
                     return Err(AuthError::OldRevision); // credentials end with their password (U2)
                 }
-                Some(user).filter(|user| !user.has_role(ROOT))
+                (!user.has_role(ROOT)).then_some((name, user))
             }
         };
         Ok(Rights { users: self, user })
@@ -121,7 +122,7 @@ impl Rights<'_> {
     /// Whether the caller has this role, or may do everything.
     #[must_use]
     pub fn has_role(&self, role: &str) -> bool {
-        self.user.is_none_or(|user| user.has_role(role))
+        self.user.is_none_or(|(_, user)| user.has_role(role))
     }
 
     /// Succeeds if the caller's roles together allow `access` to a range: to `key` alone if `range_end` is empty, and
@@ -130,34 +131,47 @@ impl Rights<'_> {
     /// # Errors
     /// [`AuthError::PermissionDenied`].
     pub fn check(&self, access: Access, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
-        let Some(user) = self.user else { return Ok(()) };
-        let end = end_of(range_end);
-        let is_allowed = match access {
-            Access::Read => self.covers(user, Role::readable, key, end),
-            Access::Write => self.covers(user, Role::writable, key, end),
-            Access::ReadWrite => {
-                self.covers(user, Role::readable, key, end)
-                    && self.covers(user, Role::writable, key, end)
-            }
+        let Some((name, user)) = self.user else { return Ok(()) };
+        let layers =
+            || user.roles().filter_map(|role| self.users.role(role)).flat_map(Role::layers);
+
+        let is_allowed = if user.role_count() <= FEW_ROLES {
+            allows(layers, access, key, range_end)
+        } else {
+            let merged = self.users.merged.of_user(name, || layers().cloned().collect());
+            allows(|| merged.to_search().iter(), access, key, range_end)
         };
         if is_allowed { Ok(()) } else { Err(AuthError::PermissionDenied) }
     }
+}
 
-    /// Walks from `key` to the furthest end that any role reaches from there, and on from that end.
-    fn covers<'a>(
-        &'a self,
-        user: &'a User,
-        ranges: impl Fn(&Role) -> &Ranges,
-        mut key: &'a [u8],
-        end: Option<End<&[u8]>>,
-    ) -> bool {
-        loop {
-            let roles = user.roles().filter_map(|role| self.users.role(role));
-            match roles.filter_map(|role| ranges(role).end_after(key)).max() {
-                None => return false,
-                Some(End::Before(reached)) if end > Some(End::Before(reached)) => key = reached,
-                Some(_) => return true,
-            }
+fn allows<'a, Layers: Iterator<Item = &'a Arc<Layer>>>(
+    layers: impl Fn() -> Layers,
+    access: Access,
+    key: &'a [u8],
+    range_end: &[u8],
+) -> bool {
+    let end = end_of(range_end);
+    let may_read = || covers(|| layers().map(|layer| &layer.readable), key, end);
+    let may_write = || covers(|| layers().map(|layer| &layer.writable), key, end);
+    match access {
+        Access::Read => may_read(),
+        Access::Write => may_write(),
+        Access::ReadWrite => may_read() && may_write(),
+    }
+}
+
+/// Walks from `key` to the furthest end that any of the `ranges` reaches from there, and on from that end.
+fn covers<'a, All: Iterator<Item = &'a Ranges>>(
+    ranges: impl Fn() -> All,
+    mut key: &'a [u8],
+    end: Option<End<&[u8]>>,
+) -> bool {
+    loop {
+        match ranges().filter_map(|ranges| ranges.end_after(key)).max() {
+            None => return false,
+            Some(End::Before(reached)) if end > Some(End::Before(reached)) => key = reached,
+            Some(_) => return true,
         }
     }
 }

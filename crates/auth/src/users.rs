@@ -1,8 +1,10 @@
 //! Users and roles, and the one place where they change. The rules are those of etcd's `server/auth/store.go`.
 
-use std::collections::BTreeSet;
+use bytes::Bytes;
+use rpds::RedBlackTreeSetSync;
 
-use crate::table::Table;
+use crate::merged::MergedRoles;
+use crate::table::{Table, item_bytes};
 use crate::{AuthError, Change, Identity, PasswordHash, Permission, Role};
 
 /// The name of the user that must exist before authentication can be enabled, and of the role that may do everything.
@@ -15,7 +17,7 @@ pub(crate) const MAX_REVISION: u64 = u64::MAX / 4;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     pub(crate) password: Option<PasswordHash>,
-    pub(crate) roles: BTreeSet<String>,
+    pub(crate) roles: RoleNames,
     /// The revision that added the user.
     pub(crate) created: u64,
     /// The revision that set the password.
@@ -31,11 +33,52 @@ impl User {
 
     /// The names of the user's roles, ascending.
     pub fn roles(&self) -> impl Iterator<Item = &str> {
-        self.roles.iter().map(String::as_str)
+        self.roles.names.iter().map(String::as_str)
     }
 
     pub(crate) fn has_role(&self, role: &str) -> bool {
-        self.roles.contains(role)
+        self.roles.names.contains(role)
+    }
+
+    pub(crate) fn role_count(&self) -> usize {
+        self.roles.names.size()
+    }
+}
+
+/// The names of a user's roles. A copy takes constant time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RoleNames {
+    names: RedBlackTreeSetSync<String>,
+    /// Their approximate memory.
+    pub(crate) bytes: u64,
+}
+
+impl RoleNames {
+    pub(crate) fn of(names: Vec<String>) -> Self {
+        let mut all = Self::default();
+        for name in names {
+            all.insert(&name);
+        }
+        all
+    }
+
+    /// Returns whether the name is new.
+    fn insert(&mut self, name: &str) -> bool {
+        let is_new = !self.names.contains(name);
+        if is_new {
+            self.names.insert_mut(name.to_owned());
+            self.bytes += item_bytes(name.len());
+        }
+        is_new
+    }
+
+    /// Returns whether the name was there.
+    fn remove(&mut self, name: &str) -> bool {
+        let was_there = self.names.remove_mut(name);
+        if was_there {
+            self.bytes -= item_bytes(name.len());
+        }
+        was_there
     }
 }
 
@@ -49,6 +92,7 @@ pub struct Users {
     pub(crate) disabled_at: u64,
     pub(crate) users: Table<User>,
     pub(crate) roles: Table<Role>,
+    pub(crate) merged: MergedRoles,
 }
 
 impl Default for Users {
@@ -59,6 +103,7 @@ impl Default for Users {
             disabled_at: 0,
             users: Table::default(),
             roles: Table::default(),
+            merged: MergedRoles::default(),
         }
     }
 }
@@ -81,7 +126,7 @@ impl Users {
             all.add_role(&name, role)?;
         }
         for (name, password, roles) in users {
-            let roles = roles.into_iter().collect();
+            let roles = RoleNames::of(roles);
             let user = User { password, roles, created: revision, password_since: revision };
             all.add_user(&name, user)?;
         }
@@ -117,6 +162,30 @@ impl Users {
         let state = (self.generation() - 2) ^ self.disabled_at.rotate_left(32);
         let rows = self.users.digest().wrapping_add(self.roles.digest());
         rows.wrapping_add(state.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    }
+
+    /// The approximate memory of the users, roles and permissions, in bytes. This takes constant time.
+    #[must_use]
+    pub const fn bytes(&self) -> u64 {
+        self.users.bytes() + self.roles.bytes()
+    }
+
+    /// The most that `change` adds to [`bytes`](Self::bytes). It is 0 for a change that can take rights away: a new
+    /// password, and a grant that replaces a permission. So a limit never stands in the way of those.
+    #[must_use]
+    pub fn added_bytes(&self, change: &Change) -> u64 {
+        match change {
+            Change::AddUser { user, password } => {
+                item_bytes(user.len() + password.as_ref().map_or(0, |hash| hash.expose().len()))
+            }
+            Change::AddRole { role } | Change::GrantRole { role, .. } => item_bytes(role.len()),
+            Change::GrantPermission { role, permission } => {
+                let replaced = self.role(role).and_then(|role| role.access_to(permission));
+                let len = permission.key.len() + permission.range_end.len();
+                if replaced.is_some() { 0 } else { item_bytes(len) }
+            }
+            _ => 0,
+        }
     }
 
     /// The user with this name.
@@ -158,6 +227,7 @@ impl Users {
         let is_new_revision = self.change(change, next)?;
         if is_new_revision {
             self.revision = next;
+            self.merged = MergedRoles::default();
         }
         Ok(())
     }
@@ -184,7 +254,7 @@ impl Users {
             Change::AddUser { user: name, password } => {
                 let user = User {
                     password: password.clone(),
-                    roles: BTreeSet::new(),
+                    roles: RoleNames::default(),
                     created: next,
                     password_since: next,
                 };
@@ -255,7 +325,7 @@ impl Users {
             return Err(AuthError::RoleNotFound);
         }
 
-        let is_new = user.roles.insert(role.to_owned());
+        let is_new = user.roles.insert(role);
         if is_new {
             self.users.set(name, Some(user));
         }
@@ -280,37 +350,31 @@ impl Users {
         Ok(())
     }
 
-    fn grant_permission(&mut self, role: &str, permission: &Permission) -> Result<(), AuthError> {
+    fn existing_role(&self, name: &str) -> Result<Role, AuthError> {
+        self.role(name).cloned().ok_or(AuthError::RoleNotFound)
+    }
+
+    fn grant_permission(&mut self, name: &str, permission: &Permission) -> Result<(), AuthError> {
         if !permission.is_valid() {
             return Err(AuthError::InvalidManagement);
         }
-        let mut permissions = self.permissions_but(role, permission.range())?;
-        permissions.push(permission.clone());
-        self.roles.set(role, Some(Role::new(permissions)));
+        let mut role = self.existing_role(name)?;
+        role.grant(permission);
+        self.roles.set(name, Some(role));
         Ok(())
     }
 
     fn revoke_permission(
         &mut self,
-        role: &str,
-        key: &[u8],
-        range_end: &[u8],
+        name: &str,
+        key: &Bytes,
+        range_end: &Bytes,
     ) -> Result<(), AuthError> {
-        let others = self.permissions_but(role, (key, range_end))?;
-        if self.role(role).is_some_and(|role| role.permissions().len() == others.len()) {
+        let mut role = self.existing_role(name)?;
+        if !role.revoke(key, range_end) {
             return Err(AuthError::PermissionNotGranted);
         }
-        self.roles.set(role, Some(Role::new(others)));
+        self.roles.set(name, Some(role));
         Ok(())
-    }
-
-    /// The permissions of a role, without the one on `range`.
-    fn permissions_but(
-        &self,
-        role: &str,
-        range: (&[u8], &[u8]),
-    ) -> Result<Vec<Permission>, AuthError> {
-        let all = self.role(role).ok_or(AuthError::RoleNotFound)?.permissions();
-        Ok(all.iter().filter(|permission| permission.range() != range).cloned().collect())
     }
 }

@@ -89,6 +89,7 @@ impl Config {
             sync_commits_of: None,
             frees_space: None,
             wait_for_founders: None,
+            founding_delay: Self::DEFAULT_FOUNDING_DELAY,
             request_timeout: None,
             stop_timeout: Duration::from_secs(10),
             write_mode: WriteMode::Auto,
@@ -147,9 +148,10 @@ impl Config {
 
     /// Append messages that may be in flight to one follower, sent and not answered. Defaults to 512, as in etcd:
     /// enough small messages to fill a round trip. For large ones [`max_inflight_bytes`](Self::max_inflight_bytes) is
-    /// reached first.
+    /// reached first. More than 2^20 count as that, because raft-rs reserves memory for each.
     pub const fn max_inflight_msgs(mut self, messages: usize) -> Self {
-        self.0.max_inflight_msgs = messages;
+        const MOST: usize = 1 << 20;
+        self.0.max_inflight_msgs = if messages < MOST { messages } else { MOST };
         self
     }
 
@@ -313,6 +315,23 @@ impl Config {
         self
     }
 
+    #[doc(hidden)]
+    pub const DEFAULT_FOUNDING_DELAY: Duration = Duration::from_millis(2500);
+
+    /// How long a sole founder listens before its first election. If it has lost its directory, it does not know the
+    /// members that were added later, but those dial it. It then ends with
+    /// [`NodeError::Unwelcome`](crate::NodeError::Unwelcome), before it has answered any request. It listens at each
+    /// start until its log shows an election, and requests wait meanwhile.
+    ///
+    /// Defaults to 2.5 s, since the TCP transport dials a lost peer at least every two seconds. Raise it for a
+    /// transport that pauses longer. Zero skips the guard, for tests and for a founder that has run a `Survey`.
+    /// `NodeSetup` listens for this time before it writes anything. Hosts have a guard of their own, and a
+    /// [`Core`](crate::Core) has none.
+    pub const fn founding_delay(mut self, delay: Duration) -> Self {
+        self.0.founding_delay = delay;
+        self
+    }
+
     /// Bytes of applied entries after which a snapshot is taken, however few entries they are. Defaults to 32 MiB, half
     /// a segment of the log: compaction gives back whole segments. Without it, 10,000 values of 1 MB over a single key
     /// would leave a log of 10 GB behind a state of 1 MB.
@@ -392,19 +411,8 @@ impl Config {
     /// whole cluster. In a new cluster, cap every founder: the others [may not wait](Self::wait_for_founders) for one
     /// that has never run. A cap below the levels in the member's log has no effect.
     ///
-    /// With `NodeSetup`, the default is [`Levels::ALL`] for every state machine, so set a cap to keep a rollback
-    /// possible. The default configuration of a host also allows all levels.
-    ///
-    /// With `NodeBuilder`, the default is all levels if the state machine has levels or [its own
-    /// data](crate::StateMachine::keeps_own_data), or if a profile, [`max_learners`](Self::max_learners) or a
-    /// [`comparison_interval`](Self::comparison_interval) is set. Otherwise both levels default to 0, so that upgrading
-    /// the library keeps a rollback possible. In that case, set [`Levels::ALL`] on every member to use `add_voter`,
-    /// `demote` or conditional changes, or if the cluster was [founded](oarlock_membership::Cluster::founded_at) at a
-    /// higher level.
-    ///
-    /// Where the default is 0, a joining member starts at the levels of the cluster in
-    /// [`Boot::Join`](crate::bootstrap::Boot::Join). If it is restarted before its log has reached them, it needs
-    /// [`Levels::ALL`]. A member that reads less than the cluster's levels is refused: both sides log a warning, and
+    /// Defaults to [`Levels::ALL`], because members of different histories are told apart only from library level 5 on.
+    /// A member that reads less than the cluster's levels is refused: both sides log a warning, and
     /// [`Status::links`](crate::Status::links) shows the refusal.
     pub const fn max_levels(mut self, levels: Levels) -> Self {
         self.0.max_levels = Some(levels);
@@ -587,6 +595,11 @@ mod tests {
     fn the_defaults_are_valid() {
         assert_eq!(Config::new().validate(), Ok(()));
         assert_eq!(Config::new().effective_request_timeout(), Duration::from_secs(7));
+    }
+
+    #[test]
+    fn messages_without_a_limit_get_one_that_fits_into_memory() {
+        assert_eq!(Config::new().max_inflight_msgs(usize::MAX).max_inflight_msgs, 1 << 20);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use oarlock_membership::{Cluster, Configuration, ProposalId};
 use oarlock_wire::{Forward, ForwardReply};
 use raft::eraftpb::{ConfState, Entry, HardState, Message};
 
-use crate::{ChangeMembersError, ProposeError, Quarantine, SnapshotWish, Vitals};
+use crate::{ChangeMembersError, ProposeError, Quarantine, Vitals, WantedSnapshot};
 
 mod held;
 pub use held::{Held, prune_messages};
@@ -215,7 +215,7 @@ pub struct MembersApplied {
     /// raft's configuration after the change.
     pub conf_state: ConfState,
     /// The data directory ids that members have published, by member.
-    pub births: BTreeMap<u64, u64>,
+    pub directory_ids: BTreeMap<u64, u64>,
     /// Whether anything changed.
     pub changed: bool,
 }
@@ -226,9 +226,9 @@ impl MembersApplied {
     pub const fn new(
         cluster: Arc<Cluster>,
         conf_state: ConfState,
-        births: BTreeMap<u64, u64>,
+        directory_ids: BTreeMap<u64, u64>,
     ) -> Self {
-        Self { cluster, conf_state, births, changed: false }
+        Self { cluster, conf_state, directory_ids, changed: false }
     }
 
     /// The members that were removed and are in no half of the configuration. The result after the same entry is the
@@ -301,7 +301,7 @@ pub enum Event {
     MembersChanged,
     /// A follower needs a snapshot, and the present ones do not help it. Take a new one. If the state machine keeps
     /// its own data, call [`Core::commit_state_applied`](crate::Core::commit_state_applied) first.
-    SnapshotWanted(SnapshotWish),
+    SnapshotWanted(WantedSnapshot),
     /// This node's log has lost acknowledged entries, or has diverged. The node no longer takes part in the cluster.
     Quarantined(Quarantine),
     /// An applied change removed this node. Stop driving it, send its last messages, and stop.

@@ -46,7 +46,7 @@ pub use report::status::{
 pub use report::subscription::{NodeEvent, Subscription};
 
 mod log_view;
-pub use log_view::{Fetch, LogView, SnapshotWish};
+pub use log_view::{Fetch, LogView, WantedSnapshot};
 
 #[doc(hidden)]
 pub mod driver;

@@ -114,6 +114,10 @@ pub type Fingerprint = Box<dyn FnOnce() -> Option<u64> + Send>;
 ///         *self.0.write().map_err(|_| "poisoned")? = words; // only now that all of it was read and verified
 ///         Ok(())
 ///     }
+///
+///     fn applied_index(&self) -> u64 {
+///         0 // the state is in memory, so each start builds it anew
+///     }
 /// }
 ///
 /// struct View(Words);
@@ -187,9 +191,15 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Errors
     /// The node ends with [`NodeError::Apply`](crate::NodeError::Apply). The batch's proposers learn that their outcome
-    /// is unknown.
+    /// is unknown. The default fails if the state machine [keeps its own data](Self::keeps_own_data).
     fn end_batch(&mut self, index: u64) -> Result<(), ApplyError> {
         let _ = index;
+        if self.keeps_own_data() {
+            return Err(
+                "a state machine that applies batches to its own data has to implement `end_batch`"
+                    .into(),
+            );
+        }
         Ok(())
     }
 
@@ -206,7 +216,7 @@ pub trait StateMachine: Send + 'static {
     /// come late. Reading also fails once the node stops: return that error, and the next start restores again.
     ///
     /// After a failed read, `Ok` counts as that error, unless its kind is `Interrupted`, `WouldBlock` or `TimedOut`.
-    /// The node logs a warning if bytes are left unread.
+    /// It also counts as an error if bytes are left unread.
     ///
     /// Replace the state even if it has the index of `at` already, because a start repeats a restore that may be
     /// incomplete.
@@ -229,12 +239,12 @@ pub trait StateMachine: Send + 'static {
     /// machine behind `sessions`.
     fn prefetch(&mut self, _upcoming: &mut dyn Iterator<Item = Bytes>) {}
 
-    /// For state machines with their own storage: the index up to which the state durably contains all entries. These
-    /// are not applied again. Called at the start, and after each [`flush`](Self::flush). Defaults to 0, so that
-    /// everything after the snapshot is applied. A wrapper has to forward this method, or commands are applied twice.
-    fn applied_index(&self) -> u64 {
-        0
-    }
+    /// The index up to which the state durably contains all entries. These are not applied again. Called at the start,
+    /// and after each [`flush`](Self::flush).
+    ///
+    /// A state in memory returns 0, so that everything after the snapshot is applied. A state in a database returns the
+    /// index that it has stored, and a wrapper forwards the call. With a lower index, commands are applied twice.
+    fn applied_index(&self) -> u64;
 
     /// Whether the state lives in storage of its own, such as SQLite, RocksDB or redb, so that compacting the log needs
     /// no copy of the state. The answer must not change. Defaults to `false`. A wrapper has to forward this method, and
@@ -257,7 +267,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// The data and the log belong together from then on. If the data is lost or replaced by an older copy, the node
     /// [refuses to start](crate::StartError::StateMachineBehind). Rescue such a member with
-    /// [`Boot::StandaloneWithData`](crate::bootstrap::Boot::StandaloneWithData).
+    /// [`Standalone::applied`](crate::bootstrap::Standalone::applied).
     fn keeps_own_data(&self) -> bool {
         false
     }
@@ -304,7 +314,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// To add a new form of a command or of the snapshot: read both forms, return a higher number here, and write the
     /// new form only at that level. [The
-    /// guide](https://github.com/oarlock-rs/oarlock/blob/main/docs/guide/node.md#changing-commands-or-snapshots) shows how.
+    /// guide](https://github.com/oarlock-rs/oarlock/blob/main/docs/guide/node.md#changing-commands-or-snapshots) shows
+    /// how.
     fn max_level(&self) -> u32 {
         0
     }

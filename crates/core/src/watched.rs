@@ -9,9 +9,7 @@ use std::sync::{Arc, OnceLock};
 use oarlock_logstore::{SnapshotId, SnapshotSource};
 
 use crate::util::chain::Chain;
-use crate::{RestoreError, SnapshotView, StateMachine, log};
-
-const LOG_TARGET: &str = "oarlock_raftnode::driver::snapshots";
+use crate::{RestoreError, SnapshotView, StateMachine};
 
 /// The first lasting error of a reader or a writer. It is a copy, because the callback gets the original.
 #[derive(Debug, Default)]
@@ -104,7 +102,7 @@ impl Content {
     /// Restores `state` from the content.
     ///
     /// # Errors
-    /// The state machine's, or else that of a failed read.
+    /// The state machine's, or else those of [`Reading::finish`].
     pub fn restore(mut self, state: &mut impl StateMachine) -> Result<(), RestoreError> {
         let is_preloaded = state.preloads_snapshot();
         state.restore(self.reading.id, &mut self)?;
@@ -152,21 +150,21 @@ impl Reading {
         self.id
     }
 
-    /// Judges a restore that has reported success, and warns if it has left bytes unread.
+    /// Judges a restore that has reported success.
     ///
     /// # Errors
-    /// A read has failed, so the restore has failed too.
+    /// A read has failed, or bytes are left unread, so the state may be incomplete.
     pub fn finish(&self) -> io::Result<()> {
         self.error.check()?;
 
         let unread = self.unread.load(Ordering::Relaxed);
         if unread > 0 {
-            log::warn!(
-                target: LOG_TARGET,
+            return Err(io::Error::other(format!(
                 "the state machine's `restore` has left {unread} bytes of snapshot {} unread, so its state may be \
-                 incomplete: read the content to its end, and return the errors of the reader",
+                 incomplete. The snapshot is intact: let `restore` read the content to its end, and return the errors \
+                 of the reader, and then start again. Skip mere padding with `io::copy(content, &mut io::sink())?`",
                 self.id
-            );
+            )));
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::Router;
 use oarlock_grpc::{ConnectionThreads, Listeners, Service};
+use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
     sync::{SetOnce, watch},
@@ -46,6 +47,8 @@ pub struct ApiConfig {
     pub lease_checkpoints: bool,
     /// Whether the metrics have the latency of each gRPC method.
     pub extensive_metrics: bool,
+    /// A unary call that takes longer is logged as a warning.
+    pub slow_request: Duration,
     /// How passwords are hashed, and callers are named.
     pub users: UsersConfig,
 }
@@ -68,8 +71,8 @@ pub struct ClientPorts {
 pub struct Tasks {
     /// The tasks of the ports. They end after a stop, when the requests in progress are answered.
     pub ports: JoinSet<()>,
-    /// The tasks that carry out batches of calls. They end only by a panic.
-    pub batches: JoinSet<()>,
+    /// The tasks that carry out batches of calls, and background work. A panic of one must end the member.
+    pub lasting: JoinSet<()>,
 }
 
 /// etcd's API on one node.
@@ -82,6 +85,8 @@ pub struct EtcdApi {
     stream_shutdown: StreamShutdown,
     stop: watch::Sender<bool>,
     workers: Handle,
+    /// The background tasks, until [`serve`](Self::serve) passes them on.
+    chores: Mutex<JoinSet<()>>,
 }
 
 impl EtcdApi {
@@ -100,15 +105,17 @@ impl EtcdApi {
             backup_dir,
             lease_checkpoints,
             extensive_metrics,
+            slow_request,
             users,
         } = config;
         let tokens = node.published.tokens.clone();
         let refusals = node.metrics.refusals().clone();
-        let access = UserAccess::new(users, tokens, refusals);
+        let certificates = node.metrics.certificates().clone();
+        let access = UserAccess::new(users, tokens.clone(), refusals);
         let caught_up = Arc::clone(&access.caught_up);
         let is_strict = access.config.strict_check;
 
-        let counts = Arc::new(ClientCounts::new(extensive_metrics));
+        let counts = Arc::new(ClientCounts::new(extensive_metrics).warning_after(slow_request));
         let (node, questions) = Node::new(node, Arc::clone(&counts));
         let (stop, stopping) = watch::channel(false);
         let stream_shutdown =
@@ -117,7 +124,9 @@ impl EtcdApi {
         let mut api = Api::new(node.clone(), limits, stream_shutdown.clone(), backups, access);
         api.counts = counts;
 
-        tokio::spawn(catch_up::follow(
+        let mut chores = JoinSet::new();
+        chores.spawn(catch_up::admit_all_logins(node.clone(), tokens));
+        chores.spawn(catch_up::follow(
             node.clone(),
             Arc::clone(&caught_up),
             is_strict,
@@ -125,7 +134,7 @@ impl EtcdApi {
         ));
 
         let grpc = api.clone().routes();
-        let mut http = http::routes(node.clone(), limits.quota_bytes);
+        let mut http = http::routes(node.clone(), api.clone(), limits.quota_bytes);
         if json_gateway {
             http = http.merge(gateway::routes(
                 grpc.clone(),
@@ -133,26 +142,39 @@ impl EtcdApi {
                 limits.max_message_bytes(),
             ));
         }
-        let routes = http::ClientRoutes::new(grpc, http, browser_access);
+        let routes = http::ClientRoutes::new(grpc, http, &browser_access);
         let monitor_routes = http::monitoring_routes(node.clone(), limits.quota_bytes);
+        let monitor_routes = http::for_listed_origins(monitor_routes, &browser_access);
 
-        tokio::spawn(node.purger().clone().run());
+        chores.spawn(node.purger().clone().run());
         let (transport, sheds) = node.shedding_parts();
-        tokio::spawn(shedding::watch_fitness(node.handle().clone(), transport, sheds));
-        tokio::spawn(level_warning::warn(node.clone()));
-        tokio::spawn(compaction::auto_compact(node.clone(), retention));
-        tokio::spawn(leases::revoke_when_due(node.clone(), limits.max_request_bytes));
+        chores.spawn(shedding::watch_fitness(node.handle().clone(), transport, sheds));
+        chores.spawn(certificates.watch());
+        chores.spawn(level_warning::warn(node.clone()));
+        chores.spawn(compaction::auto_compact(node.clone(), retention));
+        chores.spawn(leases::revoke_when_due(node.clone(), limits.max_request_bytes));
         if lease_checkpoints {
-            tokio::spawn(leases::record_checkpoints(node.clone()));
+            chores.spawn(leases::record_checkpoints(node.clone()));
         }
-        tokio::spawn(leases::answer_members(node.clone(), questions));
+        chores.spawn(leases::answer_members(node.clone(), questions));
         let compared = node.handle().clone();
         let found = move || compared.comparison().difference;
-        tokio::spawn(corruption::raise_alarms(node.clone(), found, corruption::TICK));
-        tokio::spawn(quota_warning::warn_if_full(node.clone(), limits.quota_bytes));
+        chores.spawn(corruption::raise_alarms(node.clone(), found, corruption::TICK));
+        chores.spawn(quota_warning::warn_if_full(node.clone(), limits.quota_bytes));
 
         let workers = Handle::current();
-        Self { node, api, routes, monitor_routes, caught_up, stream_shutdown, stop, workers }
+        let chores = Mutex::new(chores);
+        Self {
+            node,
+            api,
+            routes,
+            monitor_routes,
+            caught_up,
+            stream_shutdown,
+            stop,
+            workers,
+            chores,
+        }
     }
 
     /// Serves the connections of `ports` on `threads`, until [`stop`](Self::stop) is called.
@@ -160,14 +182,15 @@ impl EtcdApi {
     /// # Errors
     /// The system's error for a socket.
     pub fn serve(&self, ports: ClientPorts, threads: &ConnectionThreads) -> io::Result<Tasks> {
-        let mut tasks = Tasks::default();
+        let mut tasks =
+            Tasks { ports: JoinSet::new(), lasting: std::mem::take(&mut self.chores.lock()) };
         let [mut to_clients, mut to_http, mut to_monitors] = [const { Vec::new() }; 3];
         let client_routes =
             if ports.http.ports.is_empty() { &self.routes.both } else { &self.routes.grpc };
         for thread in threads.handles() {
             let (queue, batch_loop) =
                 batch::new(self.api.clone(), client_routes.clone(), self.workers.clone());
-            tasks.batches.spawn_on(batch_loop, thread);
+            tasks.lasting.spawn_on(batch_loop, thread);
 
             let clients = self.service(client_routes, thread, ports.max_streams);
             to_clients.push(Service { calls: Some(queue), ..clients });
@@ -211,6 +234,12 @@ impl EtcdApi {
             crate::tasks::readiness::wait(node).await;
             caught_up.wait().await;
         }
+    }
+
+    /// From now on, refuses all writes, and serves reads, logins and backups without the node. Call it if this member
+    /// is the only voter, has been [`ready`](Self::ready), and has lost its files.
+    pub fn keep_last_copy(&self) {
+        self.node.keep_last_copy();
     }
 
     /// Accepts no more connections and requests, and ends the streams. Calls in progress go on.

@@ -17,6 +17,7 @@ mod rounds;
 
 use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
+use axum::http::header::ORIGIN;
 use axum::{
     Router,
     body::Body,
@@ -24,7 +25,7 @@ use axum::{
     response::Response,
 };
 use oarlock_grpc::{CallSink, Reservation, deadline, route};
-use oarlock_kv::{Reply, ReplyPin};
+use oarlock_kv::{Reply, ReplyPin, auth::Identity};
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, time::Instant};
 use tonic::Status;
@@ -62,6 +63,8 @@ pub(crate) struct CallHead {
     token: Option<Token>,
     /// When the task took the call from the queue.
     since: Option<Instant>,
+    /// The user that the validation has found.
+    user: Option<Identity>,
 }
 
 fn caller_of(call: &Call) -> Caller {
@@ -80,12 +83,17 @@ impl CallSink for CallQueue {
     type ConnectionState = ConnectionWatches;
 
     fn select(request: &Parts) -> Option<CallHead> {
+        if request.headers.contains_key(ORIGIN) {
+            return None; // the routes judge the requests of web pages (S10)
+        }
+
         Some(CallHead {
             method: Method::at(request.uri.path())?,
             requires_leader: requires_leader(&request.headers),
             version: ClientVersion::of(&request.headers),
             token: Token::of(&request.headers),
             since: None,
+            user: None,
         })
     }
 
@@ -195,7 +203,7 @@ impl<B: Backend> BatchLoop<B> {
                 Err(Error::LeaderChanged) => self.pass_on(call),
                 Err(error) => {
                     self.api.note(&caller, &error);
-                    self.responder.error(&mut call, error);
+                    self.responder.send_error(&mut call, error);
                 }
             }
         }
@@ -220,7 +228,9 @@ impl<B: Backend> BatchLoop<B> {
 
             let caller = caller_of(&call);
             let generation = state.users.generation;
-            match self.api.begin(state, headroom, &caller, call.head.method, &call.body) {
+            let begun = self.api.begin(state, headroom, &caller, call.head.method, &call.body);
+            call.head.user = caller.known_identity().cloned();
+            match begun {
                 Ok(Dispatch::Write { command, pin, quota }) => {
                     self.next += 1;
                     commands.push((self.next, command));
@@ -243,9 +253,9 @@ impl<B: Backend> BatchLoop<B> {
                 Ok(Dispatch::Read(_) | Dispatch::Service) => self.pass_on(call),
                 Err(error @ Error::NotSupportedForLearner) => {
                     let code = call.head.version.learner_code(call.head.method.path());
-                    self.responder.error(&mut call, Status::new(code, error.to_string()));
+                    self.responder.send_error(&mut call, Status::new(code, error.to_string()));
                 }
-                Err(error) => self.responder.error(&mut call, error),
+                Err(error) => self.responder.send_error(&mut call, error),
             }
         }
 
@@ -279,7 +289,7 @@ impl<B: Backend> BatchLoop<B> {
             Reply::Put(response) => self.responder.send(call, response, reservation),
             Reply::DeleteRange(response) => self.responder.send(call, response, reservation),
             Reply::Txn(response) => self.responder.send(call, response, reservation),
-            other => self.responder.error(call, mismatch(other)),
+            other => self.responder.send_error(call, mismatch(other)),
         }
     }
 
@@ -303,7 +313,7 @@ impl<B: Backend> BatchLoop<B> {
             Ok(()) => self.read(reads.collect(), &self.api.member_state()),
             Err(error) => {
                 for (_, mut call) in reads {
-                    self.responder.error(&mut call, error.clone());
+                    self.responder.send_error(&mut call, error.clone());
                 }
             }
         }
@@ -329,7 +339,7 @@ impl<B: Backend> BatchLoop<B> {
                     let budget = call.peer.budget().clone();
                     self.spawn(self.api.clone().read_many(read, budget), call);
                 }
-                Err(error) => self.responder.error(&mut call, error),
+                Err(error) => self.responder.send_error(&mut call, error),
             }
         }
     }
@@ -338,12 +348,14 @@ impl<B: Backend> BatchLoop<B> {
     fn pass_on(&self, call: Call) {
         let mut request = Request::post(call.head.method.path()).version(Version::HTTP_2);
         request = request.header(header::CONTENT_TYPE, "application/grpc");
-        request = request.extension(caller_of(&call)).extension(Counted);
+        let open = self.responder.hand_over(&call);
+        request = request.extension(caller_of(&call)).extension(Counted).extension(open.notes());
 
         match request.body(Body::from(call.body.clone())) {
             Ok(request) => {
                 let response = route(self.app.clone(), &call.peer, request);
-                self.spawn(async { response.await.unwrap_or_else(|never| match never {}) }, call);
+                let response = async { response.await.unwrap_or_else(|never| match never {}) };
+                self.workers.spawn(call.respond(open.response(response)));
             }
             Err(error) => {
                 log::error!(
@@ -382,11 +394,11 @@ impl OverdueCheck<'_> {
     /// Ends `call` if its reply is overdue, and returns whether it was.
     fn fail_if_late(&mut self, call: &mut Call, since: Instant) -> bool {
         if call.deadline.is_some_and(|deadline| deadline <= self.now) {
-            self.responder.error(call, deadline::exceeded());
+            self.responder.send_error(call, deadline::exceeded());
             return true;
         }
         if self.now.duration_since(since) > self.reply_timeout {
-            self.responder.error(call, Error::TimedOut);
+            self.responder.send_error(call, Error::TimedOut);
             return true;
         }
 

@@ -1,5 +1,7 @@
 //! What the settings come to, and where each of them stands.
 
+use std::time::SystemTime;
+
 use clap::{Arg, CommandFactory};
 
 use crate::{
@@ -23,13 +25,18 @@ impl Parsed {
     }
 
     /// Checks the certificates of `config`, and for a member without data its place in the initial cluster. Returns a
-    /// line for each flag, with its value and source. Writes nothing, and resolves only names that a start would.
+    /// line for each flag, with its value and source, and a comment with the dates of each certificate. Writes nothing,
+    /// and resolves only names that a start would.
     ///
     /// # Errors
     /// A start would fail for that reason.
     pub fn check(&self, config: &Config) -> Result<String, ConfigError> {
+        let config = config.for_start();
+        let dates = certificate_dates(&config).map_err(|error| self.with_sources(error))?;
         let config = &checked(config).map_err(|error| self.with_sources(error))?;
-        Ok(Cli::command().get_arguments().map(|arg| self.describe(arg, config)).collect())
+        let flags: String =
+            Cli::command().get_arguments().map(|arg| self.describe(arg, config)).collect();
+        Ok(flags + &dates)
     }
 
     fn describe(&self, arg: &Arg, config: &Config) -> String {
@@ -83,11 +90,23 @@ impl Config {
     }
 }
 
+/// Checks the certificates of both ports, and returns a comment for each.
+fn certificate_dates(config: &Config) -> Result<String, ConfigError> {
+    let mut lines = String::new();
+    for (port, certificates) in
+        [("clients", &config.client_certificates), ("peers", &config.peer_certificates)]
+    {
+        let Some(certificates) = certificates else { continue };
+        for validity in certificates.check()? {
+            let advice = if validity.needs_renewal(SystemTime::now()) { ": renew it" } else { "" };
+            lines += &format!("# for {port}, {validity}{advice}\n");
+        }
+    }
+    Ok(lines)
+}
+
 /// The configuration with which the member would start.
-fn checked(config: &Config) -> Result<Config, ConfigError> {
-    let config = config.for_start();
-    let ports = [&config.client_certificates, &config.peer_certificates];
-    ports.into_iter().flatten().try_for_each(|port| port.check())?;
+fn checked(config: Config) -> Result<Config, ConfigError> {
     if config.discovery.is_some() || config.may_have_data() {
         return Ok(config);
     }

@@ -14,6 +14,8 @@ pub struct ConfigError {
     pub help: Option<String>,
     /// The file that cannot be used.
     pub file: Option<PathBuf>,
+    /// Whether the operating system has denied access to a file.
+    pub is_denied: bool,
 }
 
 /// The cause of a [`ConfigError`].
@@ -27,7 +29,14 @@ pub enum ErrorKind {
 
 impl ConfigError {
     pub(crate) fn new(kind: ErrorKind, message: impl fmt::Display) -> Self {
-        Self { kind, message: message.to_string(), help: None, file: None }
+        Self { kind, message: message.to_string(), help: None, file: None, is_denied: false }
+    }
+
+    /// Notes whether `error` comes from a denial of access. The message stays as it is.
+    pub(crate) fn caused_by(self, error: &(dyn Error + 'static)) -> Self {
+        let is_denied =
+            io_cause(error).is_some_and(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
+        Self { is_denied, ..self }
     }
 
     pub(crate) fn help(self, help: impl Into<String>) -> Self {
@@ -47,8 +56,7 @@ pub const LOOK_AT_DISK: &str = "look at the disk and the kernel's log, then star
 #[must_use]
 pub fn file_advice(error: &(dyn Error + 'static), usual: &'static str) -> &'static str {
     const EIO: i32 = 5; // on every Unix system
-    let causes = iter::successors(Some(error), |&cause| cause.source());
-    match causes.filter_map(|cause| cause.downcast_ref::<io::Error>()).last() {
+    match io_cause(error) {
         Some(cause) if cause.raw_os_error() == Some(EIO) => LOOK_AT_DISK,
         Some(cause) if cause.kind() == io::ErrorKind::ReadOnlyFilesystem => {
             "use a volume that is mounted for writing (ReadWritePaths= in a systemd unit). If this one was, it has \
@@ -56,6 +64,12 @@ pub fn file_advice(error: &(dyn Error + 'static), usual: &'static str) -> &'stat
         }
         _ => usual,
     }
+}
+
+/// The innermost I/O error among `error` and its sources.
+fn io_cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a io::Error> {
+    let causes = iter::successors(Some(error), |&cause| cause.source());
+    causes.filter_map(|cause| cause.downcast_ref()).last()
 }
 
 /// An error of the kind [`ErrorKind::Invalid`].

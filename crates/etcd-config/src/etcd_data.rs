@@ -19,7 +19,8 @@ use crate::{
     shell_word,
 };
 
-/// Refuses a start that would pass over data of etcd. If a member was founded beside such data, it only logs a warning.
+/// Refuses a start that would pass over data of etcd. If a member was bootstrapped beside such data, it only logs a
+/// warning.
 ///
 /// # Errors
 /// The error names the file.
@@ -273,7 +274,7 @@ mod tests {
         assert_eq!(config(&["--data-dir", "d"]).etcd_default_dir, None);
     }
 
-    /// A release at level 0 founded its cluster there, and the cluster may have been written to since.
+    /// A release at level 0 bootstrapped its cluster there, and the cluster may have been written to since.
     #[test]
     fn data_of_oarlocks_own_is_served_whatever_lies_beside_it() {
         let tmp = tempfile::tempdir().expect("a directory");
@@ -282,7 +283,7 @@ mod tests {
         fs::write(snap.join("db"), "its data").expect("written");
         let given = ["--data-dir", tmp.path().to_str().expect("text")];
         check(&config(&given)).expect_err("nothing of ours");
-        Options::new().create(tmp.path().join("member/wal"), b"").expect("a log");
+        Options::new().maintainer(false).create(tmp.path().join("member/wal"), b"").expect("a log");
         check(&config(&given)).expect("ours");
     }
 

@@ -7,7 +7,6 @@
 use std::{
     ffi::OsStr,
     fs::{self, DirBuilder, File, TryLockError},
-    hash::{BuildHasher, RandomState},
     io::{
         self,
         ErrorKind::{NotADirectory, NotFound, WouldBlock},
@@ -207,7 +206,7 @@ fn pair(member: &Path, dir: &Path, own: Option<&[u8]>, found: Option<&Pairing>) 
 }
 
 fn random_id() -> Vec<u8> {
-    let [high, low] = [0, 1].map(|part| RandomState::new().hash_one(part));
+    let [high, low] = [0, 1].map(|_| getrandom::u64().expect("the system has random numbers"));
     format!("{high:016x}{low:016x}").into()
 }
 
@@ -259,6 +258,11 @@ fn sync(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
+/// The file in `data_dir` that pairs it with a `--wal-dir`.
+pub fn pairing_file(data_dir: &Path) -> PathBuf {
+    member_dir(data_dir).join(ID_FILE)
+}
+
 /// Whether `dir` holds a log.
 ///
 /// # Errors
@@ -280,6 +284,7 @@ fn failed(dir: &Path, error: &(dyn std::error::Error + 'static)) -> ConfigError 
     let usual = "--data-dir and --wal-dir must be directories of this member alone, which its user may write to";
     let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
     ConfigError::new(ErrorKind::Io, format_args!("cannot use {}: {error}{cause}", dir.display()))
+        .caused_by(error)
         .at(dir)
         .help(crate::file_advice(error, usual))
 }

@@ -3,9 +3,6 @@
 //! The code is generated from this crate's `proto` folder and checked in, so a build needs neither `protoc` nor the
 //! generator. The messages of the key-value data are those of `oarlock-kv`.
 //!
-//! Released types and traits do not grow. So `FullStatusResponse` has the fields that `Status` gained in etcd 3.6, and
-//! `RangeStream` has its messages here, but no method in `KvClient` or `Kv`.
-//!
 //! Each client has a `connect`. For timeouts or other options, give its `new` a channel of the re-exported [`tonic`].
 #![forbid(unsafe_code)]
 
@@ -62,11 +59,6 @@ pub mod authpb;
 mod redacted;
 
 pub mod schema;
-
-pub mod oarlockpb;
-
-#[cfg(test)]
-mod released;
 
 /// The API's package `v3lockpb`.
 #[allow(

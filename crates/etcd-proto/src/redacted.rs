@@ -50,6 +50,7 @@ mod tests {
                 hashed_password: secret(),
             },
         ];
+
         let shown = format!("{messages:?}");
         assert!(!shown.contains("sesame"), "{shown}");
         assert_eq!(shown.matches("ada").count(), 4, "{shown}");

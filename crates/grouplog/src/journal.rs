@@ -118,8 +118,9 @@ impl Journal {
         }
     }
 
-    /// Fails if the log is poisoned or closed.
+    /// Fails if the log is poisoned or closed, or belongs to another process.
     pub(crate) fn check(&self) -> Result<(), Error> {
+        self.wal.check_process()?;
         match self.poison.get() {
             Some(cause) => Err(Error::Poisoned { cause: Arc::clone(cause) }),
             None if self.is_closed.load(Relaxed) => Err(Error::Closed),
@@ -255,6 +256,7 @@ impl Journal {
     /// Writes the staged records, in several writes if they exceed four times `round_bytes`. Returns the last record's
     /// number plus one.
     fn write(&self) -> Result<u64, Error> {
+        self.wal.check_process()?;
         let mut round = self.writing.lock();
         self.check()?;
         let end = self.staged.lock().next;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use oarlock_logstore::Space;
-use oarlock_wal::{Maintainer, Wal};
+use oarlock_wal::Wal;
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
@@ -28,7 +28,7 @@ pub struct GroupLog(Arc<Open>);
 struct Open {
     shared: Arc<Shared>,
     sweeps: Arc<Mutex<Sweeps>>,
-    threads: Mutex<Option<(Sweeper, Maintainer)>>,
+    sweeper: Mutex<Option<Sweeper>>,
 }
 
 /// The size of the log, and what it has done since it was opened. Sizes are in bytes, and include the headers of
@@ -75,13 +75,9 @@ impl GroupLog {
         let sweeps = Arc::new(Mutex::new(Sweeps::new(interval, bytes)));
         let shared = Arc::new(Shared { journal, groups, counters });
 
-        let mut threads = None;
-        if options.has_threads {
-            let sweeper = Sweeper::spawn(Arc::clone(&shared), Arc::clone(&sweeps))?;
-            let maintainer = Maintainer::spawn(&shared.journal.wal)?;
-            threads = Some((sweeper, maintainer));
-        }
-        Ok(Self(Arc::new(Open { shared, sweeps, threads: Mutex::new(threads) })))
+        let spawn = || Sweeper::spawn(Arc::clone(&shared), Arc::clone(&sweeps));
+        let sweeper = options.threads.unwrap_or(true).then(spawn).transpose()?;
+        Ok(Self(Arc::new(Open { shared, sweeps, sweeper: Mutex::new(sweeper) })))
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
@@ -220,6 +216,7 @@ impl GroupLog {
     /// # Errors
     /// As for [`sync`](Self::sync). The next call continues where this one stopped.
     pub fn sweep(&self) -> Result<bool, Error> {
+        self.wal().check_process()?;
         self.0.sweeps.lock().slice(self.shared())
     }
 
@@ -289,13 +286,18 @@ impl GroupLog {
 
 impl Open {
     fn close(&self) -> Result<(), Error> {
-        drop(self.threads.lock().take());
+        self.shared.journal.wal.check_process()?;
+        drop(self.sweeper.lock().take());
         Ok(self.shared.journal.close()?)
     }
 }
 
 impl Drop for Open {
     fn drop(&mut self) {
+        if self.shared.journal.wal.check_process().is_err() {
+            return std::mem::forget(self.sweeper.get_mut().take()); // the thread is the opener's
+        }
+
         let was_usable = self.shared.journal.check().is_ok();
         let closed = self.close();
         if was_usable && let Err(error) = closed {

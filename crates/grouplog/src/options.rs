@@ -11,7 +11,8 @@ use crate::{Error, FORMAT_VERSION, GroupLog, format::MAGIC};
 pub struct Options {
     wal: oarlock_wal::Options,
     pub(crate) sweep_bytes: u64,
-    pub(crate) has_threads: bool,
+    /// `None` starts the sweeper, and leaves the maintainer to the options of the underlying log.
+    pub(crate) threads: Option<bool>,
 }
 
 impl Default for Options {
@@ -24,7 +25,7 @@ impl Options {
     /// The defaults.
     #[must_use]
     pub fn new() -> Self {
-        Self { wal: oarlock_wal::Options::new(), sweep_bytes: 256 << 20, has_threads: true }
+        Self { wal: oarlock_wal::Options::new(), sweep_bytes: 256 << 20, threads: None }
     }
 
     /// The options of the underlying log: the size of segments, the file system, an observer. A batch may take a
@@ -52,11 +53,12 @@ impl Options {
         self
     }
 
-    /// Whether two threads prepare segments and sweep. On by default. Without them, call [`GroupLog::sweep`], and do
-    /// the work of a [`Maintainer`](oarlock_wal::Maintainer) on [`GroupLog::wal`].
+    /// Whether two threads prepare segments and sweep. Without them, call [`GroupLog::sweep`], and do the work of the
+    /// [maintainer](oarlock_wal::Options::maintainer) on [`GroupLog::wal`]. By default, a thread sweeps, and the
+    /// [options of the underlying log](Self::wal) decide about the other.
     #[must_use]
     pub const fn threads(mut self, on: bool) -> Self {
-        self.has_threads = on;
+        self.threads = Some(on);
         self
     }
 
@@ -73,7 +75,7 @@ impl Options {
     /// # Errors
     /// As for [`oarlock_wal::Options::create`].
     pub fn create(&self, dir: impl AsRef<Path>) -> Result<GroupLog, Error> {
-        self.assemble(self.wal.create(dir, &[MAGIC, &[FORMAT_VERSION]].concat())?)
+        self.assemble(self.wal_options().create(dir, &[MAGIC, &[FORMAT_VERSION]].concat())?)
     }
 
     /// Opens the log in `dir`, and reads the records since the start of its last finished sweep.
@@ -82,7 +84,7 @@ impl Options {
     /// As for [`oarlock_wal::Options::open`]; [`Error::Foreign`], [`Error::UnknownVersion`] and [`Error::Corrupt`].
     /// Damage to any of these records keeps all groups from starting, since it may hide any group's vote.
     pub fn open(&self, dir: impl AsRef<Path>) -> Result<GroupLog, Error> {
-        self.assemble(self.wal.open(dir)?)
+        self.assemble(self.wal_options().open(dir)?)
     }
 
     /// Opens the log in `dir`, or creates one. A lost log cannot be told from one that was never created, so call
@@ -92,6 +94,13 @@ impl Options {
     /// As for [`open`](Self::open) and [`create`](Self::create).
     pub fn open_or_create(&self, dir: impl AsRef<Path>) -> Result<GroupLog, Error> {
         if self.exists(&dir)? { self.open(dir) } else { self.create(dir) }
+    }
+
+    fn wal_options(&self) -> oarlock_wal::Options {
+        match self.threads {
+            Some(on) => self.wal.clone().maintainer(on),
+            None => self.wal.clone(),
+        }
     }
 
     fn assemble(&self, wal: Wal) -> Result<GroupLog, Error> {

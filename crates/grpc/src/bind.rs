@@ -10,9 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rustix::io::Errno;
 use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 
-use crate::accept::ListenSocket;
+use crate::{accept::ListenSocket, guest::above_stdio};
 
 /// How long the kernel keeps a closed connection in TIME_WAIT (60 s, `TCP_TIMEWAIT_LEN` in Linux's
 /// `include/net/tcp.h`), plus a margin.
@@ -46,12 +47,35 @@ impl ListenSocket {
         bind(address, only_v6, TIME_WAIT).map(Self::Tcp)
     }
 
+    /// As [`on_port`](Self::on_port), but on a kernel without IPv6, `[::]` becomes `0.0.0.0`. With `only_v6`, it
+    /// becomes no socket.
+    ///
+    /// # Errors
+    /// [`BindError`].
+    pub fn on_port_or_ipv4(address: SocketAddr, only_v6: bool) -> Result<Option<Self>, BindError> {
+        let bound = Self::on_port(address, only_v6);
+        let lacks_ipv6 = bound
+            .as_ref()
+            .is_err_and(|(error, _)| Errno::from_io_error(error) == Some(Errno::AFNOSUPPORT));
+        if !lacks_ipv6 || address.ip() != Ipv6Addr::UNSPECIFIED {
+            return bound.map(Some);
+        }
+
+        log::warn!(
+            target: "oarlock_server::listen",
+            "this kernel has no IPv6, so port {} is served only over IPv4, and not on {address}", address.port()
+        );
+        (!only_v6)
+            .then(|| Self::on_port((Ipv4Addr::UNSPECIFIED, address.port()).into(), false))
+            .transpose()
+    }
+
     /// Binds `file`. Replaces a socket there that does not listen, as an ended process leaves it, and nothing else.
     ///
     /// # Errors
     /// [`BindError`].
     pub fn in_file(file: &Path) -> Result<Self, BindError> {
-        bind_file(file).map(Self::Unix).map_err(|error| (error, None))
+        above_stdio(|| bind_file(file)).map(Self::Unix).map_err(|error| (error, None))
     }
 
     /// Lets the system queue connections, which it has refused so far. A second call has no effect.
@@ -97,7 +121,7 @@ fn bind(address: SocketAddr, only_v6: bool, max_wait: Duration) -> Result<TcpLis
     let deadline = Instant::now() + max_wait;
     let mut told = false;
     loop {
-        let error = match open(address, only_v6) {
+        let error = match above_stdio(|| open(address, only_v6)) {
             Ok(listener) => return Ok(listener),
             Err(error) => error,
         };
@@ -280,6 +304,7 @@ mod tests {
             (String::new(), Holder::Listener),
             ("garbage\n:\n 1: 0100007F 0 06\n".to_owned(), Holder::Listener),
         ];
+
         if cfg!(target_endian = "little") {
             for (rows, holder) in cases {
                 assert_eq!(holder_in(&format!("{header}{rows}"), local(2379)), holder, "{rows}");

@@ -14,7 +14,7 @@ use std::{
     future::Future,
     pin::pin,
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -27,20 +27,20 @@ use tokio::{
     time::Instant,
 };
 
-use crate::LimitWarning;
+use crate::{LimitWarning, accept::Outflow};
 
 /// The limits. An answer that is larger than a limit waits until it is the only one, and may then exceed it.
 #[derive(Clone, Copy, Debug)]
 pub struct BudgetLimits {
     /// The memory that each connection has for itself, in KiB. So small answers never wait for clients that do not
     /// read.
-    pub own_kib: u32,
+    pub(crate) own_kib: u32,
     /// The part of the common memory that one connection may hold, in KiB, without its stalled answers.
     pub connection_kib: u32,
     /// The common memory in KiB.
-    pub common_kib: u32,
+    pub(crate) common_kib: u32,
     /// How long a connection may read nothing while others wait.
-    pub stall_timeout: Duration,
+    pub(crate) stall_timeout: Duration,
 }
 
 impl Default for BudgetLimits {
@@ -86,6 +86,8 @@ struct ConnectionPool {
     reserved_kib: AtomicUsize,
     /// When the connection last read something, or began to hold common memory.
     last_read: Mutex<Instant>,
+    /// Empty if the connection has no socket.
+    outflow: OnceLock<Arc<Outflow>>,
     is_evicted: AtomicBool,
     eviction: Notify,
 }
@@ -143,6 +145,7 @@ impl ResponseBudget {
             taken: Mutex::new(TakenShare { kib: 0, at: Instant::now(), generation: 0 }),
             reserved_kib: AtomicUsize::new(0),
             last_read: Mutex::new(Instant::now()),
+            outflow: OnceLock::new(),
             is_evicted: AtomicBool::new(false),
             eviction: Notify::new(),
         });
@@ -207,7 +210,17 @@ impl ConnectionPool {
     }
 
     fn is_stalled(&self) -> bool {
-        self.last_read.lock().elapsed() >= self.common.limits.stall_timeout
+        let limit = self.common.limits.stall_timeout;
+        let is_quiet = self.last_read.lock().elapsed() >= limit;
+        is_quiet
+            && !self.outflow.get().is_some_and(|outflow| outflow.has_sent_answers_within(limit))
+    }
+
+    fn note_read(&self) {
+        *self.last_read.lock() = Instant::now();
+        if let Some(outflow) = self.outflow.get() {
+            outflow.mark_answers();
+        }
     }
 
     /// Frees the share of a stalled connection, if no answer has got any of it for the stall timeout. Its holders keep
@@ -234,13 +247,19 @@ impl ConnectionPool {
 }
 
 impl ConnectionBudget {
+    /// Lets the progress of the connection's socket count as reading.
+    pub(crate) fn watching(self, outflow: Arc<Outflow>) -> Self {
+        self.pool.outflow.get_or_init(|| outflow);
+        self
+    }
+
     pub(crate) fn with_factor(&self, factor: usize) -> Self {
         Self { pool: Arc::clone(&self.pool), factor }
     }
 
     /// Records that the client has read a part of an answer.
     pub(crate) fn note_read(&self) {
-        *self.pool.last_read.lock() = Instant::now();
+        self.pool.note_read();
     }
 
     /// Reserves memory for an answer of about `bytes`, if it is available at once.
@@ -318,7 +337,7 @@ impl Reservation {
     /// Records that the client has read a part of the answer.
     pub(crate) fn note_read(&self) {
         if self.common_kib > 0 {
-            *self.share.last_read.lock() = Instant::now();
+            self.share.note_read();
         }
     }
 }

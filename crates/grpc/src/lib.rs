@@ -28,6 +28,12 @@ pub use dial::TlsDialler;
 mod framing;
 pub use framing::{MESSAGE_HEADER, MessagePosition, is_grpc, trailers};
 
+mod guest;
+pub use guest::ListenerGuard;
+
+mod job;
+pub use job::{JobError, run_job};
+
 mod listeners;
 pub use listeners::{Listeners, Port};
 
@@ -47,3 +53,6 @@ pub use threads::ConnectionThreads;
 
 mod warning;
 pub use warning::LimitWarning;
+
+mod workers;
+pub use workers::start_workers;

@@ -57,8 +57,15 @@ impl Listeners {
         let budget = ResponseBudget::new(BudgetLimits::default());
         for port in &self.ports {
             let tls = self.tls.clone().filter(|_| port.accepts != Accepts::PlainText);
-            let acceptor = tls.map(|tls| {
-                Arc::new(Acceptor::new(port.accepts, tls, self.slots.clone(), refusals.clone()))
+            let acceptor = tls.zip(services.first()).map(|(tls, service)| {
+                let slots = self.slots.clone();
+                Arc::new(Acceptor::new(
+                    port.accepts,
+                    tls,
+                    slots,
+                    refusals.clone(),
+                    &service.workers,
+                ))
             });
             let slots = Arc::new(Mutex::new(self.slots.clone()));
 

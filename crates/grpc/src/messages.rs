@@ -4,7 +4,7 @@ use std::io::Read;
 
 use axum::{body::Body, http::HeaderMap};
 use bytes::Bytes;
-use flate2::read::GzDecoder;
+use flate2::read::MultiGzDecoder;
 use http_body_util::BodyExt;
 use tonic::Status;
 
@@ -147,11 +147,12 @@ impl RequestMessages {
     }
 
     fn unpack(&self, packed: &[u8]) -> Result<RequestMessage, Status> {
-        let mut decoder = GzDecoder::new(packed);
+        let mut decoder = MultiGzDecoder::new(packed);
         let mut unpacked = self.budget.upload();
         let max = self.max_bytes;
 
-        // gzip ends with the unpacked length (RFC 1952, 2.3.1). A false one only makes the buffer grow in other steps.
+        // gzip ends with the unpacked length of its last member (RFC 1952, 2.3.1). That only chooses the buffer's
+        // steps.
         let announced = packed.last_chunk().map_or(0, |len| u32::from_le_bytes(*len) as usize);
         let announced = MESSAGE_HEADER + announced.min(max);
         unpacked.push(&[0; MESSAGE_HEADER], announced)?;

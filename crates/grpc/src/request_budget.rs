@@ -25,7 +25,7 @@ pub const UNCOUNTED_REQUEST_BYTES: usize = 4 << 10;
 /// A body of up to this many bytes is small. It may use the budget's last eighth, and displace any incomplete body.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// A larger body displaces only those that have been incomplete for this long. Otherwise a burst of sound uploads
+/// A larger body displaces only those that have been incomplete for this long. Otherwise a burst of healthy uploads
 /// could keep displacing each other.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -53,13 +53,19 @@ impl ConnectionThreads {
 
 impl Thread {
     fn start() -> io::Result<Self> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        let handle = runtime.handle().clone();
+        // The thread comes first: without one, the runtime would be dropped here, which tokio forbids in a task (O59).
         let (stop, stopped) = oneshot::channel::<()>();
+        let (hand_over, handed) = std::sync::mpsc::channel::<tokio::runtime::Runtime>();
         thread::Builder::new().name("oarlock-clients".into()).spawn(move || {
+            let Ok(runtime) = handed.recv() else { return };
             let _ = runtime.block_on(stopped); // an error means that the sender was dropped
             runtime.shutdown_background();
         })?;
+
+        let runtime =
+            crate::guest::above_stdio(|| Builder::new_current_thread().enable_all().build())?;
+        let handle = runtime.handle().clone();
+        let _ = hand_over.send(runtime); // the thread waits for it
         Ok(Self { handle, _stop: stop })
     }
 }

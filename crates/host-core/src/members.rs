@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use oarlock_membership::{Change, ChangeRequest, Cluster, Configuration, History, Levels, Member};
 
 /// The levels at which groups are bootstrapped. They are part of a group's cluster id, so they never change.
-const FOUNDING_LEVELS: Levels = Levels::new(4, 0);
+const BOOTSTRAP_LEVELS: Levels = Levels::new(4, 0);
 
 /// The generation of the first members of a forked group. It is above 0, so that they can be invited.
 const FORKED: u32 = 1;
@@ -126,7 +126,7 @@ pub fn founders(token_id: u64, group: u64, hosts: &BTreeSet<u32>) -> Cluster {
         let added = cluster.apply(&Change::AddVoter(member));
         debug_assert!(added.is_ok(), "ids and URLs differ, and the caller has refused host 0");
     }
-    cluster.founded_at(FOUNDING_LEVELS)
+    cluster.bootstrapped_at(BOOTSTRAP_LEVELS)
 }
 
 /// The initial configuration of the `child` that the entry at `index` forks from `parent`. It has the parent's hosts
@@ -159,7 +159,7 @@ pub fn forked(parent: &Cluster, index: u64, child: u64) -> Cluster {
         let id = derive_id(&format!("{:x}/{index}/{child}", of.id), &[1].into());
         History::new(id, 1)
     });
-    cluster.founded_at(parent.levels()).with_history(history)
+    cluster.bootstrapped_at(parent.levels()).with_history(history)
 }
 
 /// The id that a parent's `member` has in a forked group.

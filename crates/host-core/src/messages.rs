@@ -72,7 +72,7 @@ pub enum Action {
     Retire = 4,
     Add = 5,
     /// Leaves a tombstone for a founder that is not here, and answers as a probe does.
-    Bury = 6,
+    Tombstone = 6,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use oarlock_host_core::members::token_id;
 use oarlock_host_core::messages::Stage;
+use oarlock_raftnode::Config;
 use oarlock_raftnode::hosted::Memory;
 use oarlock_raftnode::transport::{Identity, TcpOptions, TcpTransport, Transport, check_peer_urls};
-use oarlock_raftnode::wal::vfs::{RealVfs, Vfs};
-use oarlock_raftnode::{Config, Levels};
+use oarlock_raftnode::wal::{RealVfs, Vfs};
 
 use crate::engine::{Engine, warn_if_unspecified};
 use crate::groups::{Groups, Settings, SnapshotDirs, adopt_copy};
@@ -25,12 +25,10 @@ use crate::{Error, Host, Machines, ManualHost, log};
 /// The settings with which a host runs its groups by default. To change a setting, start from these, and not from
 /// [`Config::new`].
 ///
-/// They allow all [levels](Config::max_levels), which an added member needs if it restarts early. Messages, and batches
-/// of entries to apply, are limited to 256 KiB, and 1 MiB may be in flight to a follower, so that a busy group delays
-/// others only briefly. [Commit notices are deferred](Config::defer_commit_notices).
+/// Messages, and batches of entries to apply, are limited to 256 KiB, and 1 MiB may be in flight to a follower, so that
+/// a busy group delays others only briefly. [Commit notices are deferred](Config::defer_commit_notices).
 pub const fn group_config() -> Config {
     Config::new()
-        .max_levels(Levels::ALL)
         .max_size_per_msg(256 << 10)
         .max_apply_bytes(256 << 10)
         .max_inflight_bytes(1 << 20)

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use oarlock_raftnode::ApplyError;
 use oarlock_raftnode::bootstrap::{BootError, Remedy};
+use oarlock_raftnode::error::{Abandoned, ChangeMembersError, ConfigError, StartError};
+use oarlock_raftnode::storage::LogError;
 use oarlock_raftnode::transport::{PeerError, TcpError};
-use oarlock_raftnode::{
-    Abandoned, ApplyError, ChangeMembersError, ConfigError, LogError, StartError,
-};
 
 use crate::Obstacle;
 
@@ -242,6 +242,14 @@ pub enum Error {
     /// The host was shut down, or has [failed](crate::Host::wait_failure).
     #[error("the host has stopped")]
     Stopped,
+    /// Code on one of the host's threads has panicked, outside a state machine. Nothing acknowledged is lost.
+    #[error("the thread {thread} has panicked: {message}; start the host again")]
+    Panicked {
+        /// The thread's name.
+        thread: &'static str,
+        /// The text of the panic.
+        message: String,
+    },
     /// The operating system could not start a thread.
     #[error("cannot start a thread")]
     Thread(#[source] std::io::Error),
@@ -390,9 +398,9 @@ fn remedy(cause: &Error) -> &'static str {
     };
     match remedy {
         Some(Remedy::Replace | Remedy::Join) => {
-            ": if the group has another sound member, call `Host::remove`, which destroys this one's data, and replace \
-             it by `Host::move_member` on another of the group's hosts, or by `Host::rescue` if it has no majority; \
-             otherwise this is the only copy, so keep it, and put its files back or call `Host::rescue`"
+            ": if the group has another healthy member, call `Host::remove`, which destroys this one's data, and \
+             replace it by `Host::move_member` on another of the group's hosts, or by `Host::rescue` if it has no \
+             majority; otherwise this is the only copy, so keep it, and put its files back or call `Host::rescue`"
         }
         Some(Remedy::SaveAndReplace) => {
             ": it may hold the only copy of acknowledged writes, so copy the host's directory while it is shut down; \

@@ -106,7 +106,7 @@ impl Guard {
             return Err(Error::Restoring);
         }
 
-        let mut admission = bootstrap::Admission::found(self.host.into(), cluster);
+        let mut admission = bootstrap::Admission::bootstrap(self.host.into(), cluster);
         let mut handshakes = self.handshakes.lock();
         while !self.is_stopped.load(Relaxed) {
             if handshakes.has_restoring_peer() {
@@ -186,6 +186,8 @@ impl HostGuard for Guard {
 
         match (own, theirs) {
             (Ok(()), Ok(_)) => {
+                // The objections come first, so that a lost or wiped host of any release learns that it must stop.
+                hello.check_release()?;
                 self.handshakes.lock().set_restoring(peer, is_restoring);
                 self.handle_outcome(peer, HandshakeOutcome::Admits);
             }

@@ -4,11 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oarlock_raftnode::error::ChangeMembersError;
 use oarlock_raftnode::membership::Cluster;
-use oarlock_raftnode::{ChangeMembersError, NodeHandle, Pending};
+use oarlock_raftnode::{NodeHandle, Pending};
 use parking_lot::Mutex;
 
-use crate::groups::{Founding, Groups};
+use crate::groups::{Bootstrap, Groups};
 use crate::machines::Output;
 use crate::threads::{Threads, run_within};
 use crate::{Error, GroupStatus, HostStatus, Machines, RemovedMember, log};
@@ -99,14 +100,13 @@ impl<M: Machines> Host<M> {
         founders: impl IntoIterator<Item = u32>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         let founders = founders.into_iter().collect();
-        let created = self.0.groups.create(group, &founders, Founding::Called);
+        let created = self.0.groups.create(group, &founders, Bootstrap::Called);
         created.map_err(|error| self.name_objection(error))
     }
 
     /// Like [`create`](Self::create), but needs only one call, on one of the `founders`. Any member invites the other
     /// founders, including those that are down now, and the group serves once a majority has started. Their
-    /// [`Machines::open`] must know the group's initial state. A host of an earlier version accepts no such invitation
-    /// until it is upgraded.
+    /// [`Machines::open`] must know the group's initial state.
     ///
     /// # Errors
     /// As for [`create`](Self::create).
@@ -116,7 +116,7 @@ impl<M: Machines> Host<M> {
         founders: impl IntoIterator<Item = u32>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         let founders = founders.into_iter().collect();
-        let created = self.0.groups.create_everywhere(group, &founders, Founding::Called);
+        let created = self.0.groups.create_everywhere(group, &founders, Bootstrap::Called);
         created.map_err(|error| self.name_objection(error))
     }
 
@@ -393,6 +393,9 @@ impl<M: Machines> Running<M> {
 
 impl<M: Machines> Drop for Running<M> {
     fn drop(&mut self) {
+        if self.groups.engine.log.wal().check_process().is_err() {
+            return std::mem::forget(Arc::clone(&self.groups)); // a forked copy has none of the threads
+        }
         self.shutdown();
     }
 }

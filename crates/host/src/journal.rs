@@ -1,8 +1,8 @@
-//! The journal: facts that a host remembers about groups, beyond their own logs. The facts are the entries of group 0.
+//! The journal: what a host remembers about groups, beyond their own logs. It is stored in the log of group 0.
 //!
-//! The [record](crate::record) is rewritten as a whole, so it holds only work in progress. A fact is appended once, and
-//! stays until a compaction finds it obsolete. A fact also names its group's cluster id, because a group id may be
-//! reused.
+//! The [record](crate::record) is rewritten as a whole, so it holds only work in progress. A journal entry is appended
+//! once, and stays until a compaction finds it obsolete. A journal entry also names its group's cluster id, because a
+//! group id may be reused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -11,33 +11,34 @@ use bytes::Bytes;
 use oarlock_grouplog::{GroupStore, LogBatch, LogStore};
 use oarlock_host_core::origin::{Lineage, Origin, Split, SplitTerm};
 use oarlock_host_core::proof::Proof;
-use oarlock_raftnode::SnapshotMark;
 use oarlock_raftnode::membership::History;
-use oarlock_raftnode::raft::eraftpb::Entry;
+use oarlock_raftnode::raft::eraftpb::EntryType;
+use oarlock_raftnode::storage::{SnapshotMark, convert};
 use prost::{Message, Oneof};
 
 use crate::Error;
 use crate::ascending_map::AscendingMap;
 
 /// Keeps an entry far below the size of a segment.
-const FACTS_PER_ENTRY: usize = 256;
+const MAX_BATCH_ENTRIES: usize = 256;
 const READ_BYTES: u64 = 1 << 20;
 /// A shorter journal is not worth a compaction.
-const MIN_COMPACTED_FACTS: usize = 256;
+const MIN_COMPACTED_JOURNAL_ENTRIES: usize = 256;
 
 #[derive(Clone, PartialEq, Message)]
-struct Facts {
+struct JournalBatch {
     #[prost(message, repeated, tag = "1")]
-    facts: Vec<Fact>,
+    journal_entries: Vec<JournalEntry>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Fact {
+pub(crate) struct JournalEntry {
     #[prost(uint64, tag = "1")]
     group: u64,
     #[prost(fixed64, tag = "2")]
     cluster: u64,
-    /// `None` if the fact holds only a proof, or has an unknown kind from a later version. Unknown kinds are skipped.
+    /// `None` if the journal entry holds only a proof, or has an unknown kind from a later version. Unknown kinds are
+    /// skipped.
     #[prost(oneof = "Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 16")]
     kind: Option<Kind>,
     /// The encoded proof of commit of a destroyed member (H13); empty if there is none.
@@ -69,13 +70,14 @@ pub(crate) enum Kind {
     Undelivered(bool),
     #[prost(message, tag = "10")]
     Pause(Pause),
-    /// This leaving member is to be destroyed. An earlier release skips this fact, and treats the member as leaving.
+    /// This leaving member is to be destroyed. An earlier release skips this journal entry, and treats the member as
+    /// leaving.
     #[prost(uint64, tag = "11")]
     Discarded(u64),
     /// Only these hosts have yet to confirm an undelivered deletion.
     #[prost(message, tag = "12")]
     Unconfirmed(Hosts),
-    /// A list of former hosts, shared by the deletions that refer to its key. This fact belongs to no group.
+    /// A list of former hosts, shared by the deletions that refer to its key. This journal entry belongs to no group.
     #[prost(message, tag = "16")]
     List(Hosts),
 }
@@ -97,7 +99,7 @@ pub(crate) struct Pause {
     pub(crate) is_over: bool,
 }
 
-impl Fact {
+impl JournalEntry {
     pub(crate) fn of_proof(group: u64, cluster: u64, proof: &Proof) -> Self {
         Self { group, cluster, kind: None, proof: proof.encode_to_vec().into(), list: 0 }
     }
@@ -110,28 +112,26 @@ impl Fact {
         self.kind.is_none() && !self.proof.is_empty()
     }
 
-    /// Whether this fact marks a member as leaving or paused. A version without a journal would mistake such a member
-    /// for an ordinary one.
-    pub(crate) const fn keeps_member(&self) -> bool {
+    /// Whether this journal entry marks a member as leaving or paused. A version without a journal would mistake such a
+    /// member for an ordinary one.
+    pub(crate) const fn is_leaving_or_paused(&self) -> bool {
         matches!(self.kind, Some(Kind::Leaving(_) | Kind::Pause(Pause { is_over: false, .. })))
     }
 }
 
 impl Kind {
-    pub(crate) const fn about(self, group: u64, cluster: u64) -> Fact {
-        Fact { group, cluster, kind: Some(self), proof: Bytes::new(), list: 0 }
+    pub(crate) const fn about(self, group: u64, cluster: u64) -> JournalEntry {
+        JournalEntry { group, cluster, kind: Some(self), proof: Bytes::new(), list: 0 }
     }
 }
 
-/// All facts, in memory.
+/// All journal entries, in memory.
 #[derive(Default)]
 pub(crate) struct Journal {
     /// This field and the next two are keyed by cluster id and group.
     inherited: BTreeMap<(u64, u64), u64>,
     origins: BTreeMap<(u64, u64), Origin>,
     booted: BTreeSet<(u64, u64)>,
-    /// Pairs of a parent's id and a child's id, for peers of a release without proofs.
-    children: BTreeSet<(u64, u64)>,
     /// The index and term of each group's latest split among the recorded origins, by group and cluster id.
     last_splits: BTreeMap<(u64, u64), (u64, SplitTerm)>,
     /// By group and cluster id. The proofs stay encoded, because few of them are ever asked for.
@@ -148,7 +148,7 @@ pub(crate) struct Journal {
     /// The hosts that have yet to confirm each deletion, by group and cluster id. A list is empty if the hosts are not
     /// recorded.
     pub(crate) undelivered: BTreeMap<(u64, u64), Vec<u32>>,
-    /// The number of facts in the log, and how many of them the last compaction has kept.
+    /// The number of journal entries in the log, and how many of them the last compaction has kept.
     stored: usize,
     compacted: usize,
 }
@@ -165,9 +165,13 @@ impl Journal {
             next = entries.last().ok_or(Error::Foreign)?.index + 1;
             for entry in entries {
                 let data = Bytes::copy_from_slice(&entry.data); // its proofs share this buffer
-                let facts = Facts::decode(data).map_err(|_| Error::Foreign)?.facts;
-                lone_proofs += facts.iter().filter(|fact| fact.is_lone_proof()).count();
-                journal.add(facts);
+                let journal_entries =
+                    JournalBatch::decode(data).map_err(|_| Error::Foreign)?.journal_entries;
+                lone_proofs += journal_entries
+                    .iter()
+                    .filter(|journal_entry| journal_entry.is_lone_proof())
+                    .count();
+                journal.add(journal_entries);
             }
         }
 
@@ -175,16 +179,16 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Appends without a sync. Facts that `free_space`, as removals do, may use the log's reserve (H21).
+    /// Appends without a sync. Journal entries that `free_space`, as removals do, may use the log's reserve (H21).
     pub(crate) fn write(
         store: &mut GroupStore,
-        facts: &[Fact],
+        journal_entries: &[JournalEntry],
         free_space: bool,
     ) -> Result<(), Error> {
-        for chunk in facts.chunks(FACTS_PER_ENTRY) {
-            let data = Facts { facts: chunk.to_vec() }.encode_to_vec().into();
+        for chunk in journal_entries.chunks(MAX_BATCH_ENTRIES) {
+            let data = JournalBatch { journal_entries: chunk.to_vec() }.encode_to_vec();
             let index = store.reader().last_index() + 1;
-            let entries = [Entry { index, term: 1, data, ..Entry::default() }];
+            let entries = [convert::entry(index, 1, EntryType::EntryNormal, data)];
             if free_space {
                 store.append_from_reserve(&LogBatch::of(&entries))?;
             } else {
@@ -194,7 +198,7 @@ impl Journal {
         Ok(())
     }
 
-    /// The number of [`facts`](Self::facts), without those that have only a proof.
+    /// The number of [`journal_entries`](Self::journal_entries), without those that have only a proof.
     fn len(&self) -> usize {
         let narrowed = self.undelivered.values().filter(|hosts| !hosts.is_empty()).count();
         let of_members = self.leaving.len() + self.discarded.len() + self.pauses.len();
@@ -205,12 +209,12 @@ impl Journal {
 
     /// Whether the journal has grown by an eighth since its last compaction, so that all compactions take linear time.
     pub(crate) const fn wants_compaction(&self) -> bool {
-        self.stored >= self.compacted + self.compacted / 8 + MIN_COMPACTED_FACTS
+        self.stored >= self.compacted + self.compacted / 8 + MIN_COMPACTED_JOURNAL_ENTRIES
     }
 
-    /// For each group that `is_gone`, drops the facts that only a local member needs. A child's split stays recorded
-    /// until the child is deleted, so that this host never votes under the child's other id, even after a downgrade
-    /// (H14).
+    /// For each group that `is_gone`, drops the journal entries that only a local member needs. A child's split stays
+    /// recorded until the child is deleted, so that this host never votes under the child's other id, even after a
+    /// downgrade (H14).
     pub(crate) fn forget(&mut self, is_gone: impl Fn(u64) -> bool) {
         self.inherited.retain(|(_, group), _| !is_gone(*group));
         self.origins.retain(|&(cluster, group), origin| {
@@ -226,7 +230,6 @@ impl Journal {
             origin.split.is_some() && !(is_deleted && self.booted.contains(&(cluster, group)))
         });
 
-        self.children.retain(|(_, child)| !is_gone(*child));
         self.last_splits.clear();
         for origin in self.origins.values() {
             note_splits(&mut self.last_splits, origin);
@@ -234,40 +237,42 @@ impl Journal {
         self.compacted = self.stored; // a compaction that fails is not repeated at once
     }
 
-    /// The facts from which [`add`](Self::add) rebuilds this journal. Replaying them on top of the existing facts is
-    /// harmless.
-    pub(crate) fn facts(&self) -> Vec<Fact> {
-        let mut facts = Vec::new();
+    /// The journal entries from which [`add`](Self::add) rebuilds this journal. Replaying them on top of the existing
+    /// journal entries is harmless.
+    pub(crate) fn journal_entries(&self) -> Vec<JournalEntry> {
+        let mut journal_entries = Vec::new();
         for (&(cluster, group), &index) in &self.inherited {
-            facts.push(Kind::Inherited(index).about(group, cluster));
+            journal_entries.push(Kind::Inherited(index).about(group, cluster));
         }
         for (&(cluster, group), origin) in &self.origins {
-            facts.push(Kind::Origin(origin.clone().into()).about(group, cluster));
+            journal_entries.push(Kind::Origin(origin.clone().into()).about(group, cluster));
         }
         for &(cluster, group) in &self.booted {
-            facts.push(Kind::Booted(()).about(group, cluster));
+            journal_entries.push(Kind::Booted(()).about(group, cluster));
         }
 
         for (&group, &(member, cluster)) in &self.leaving {
-            facts.push(Kind::Leaving(member).about(group, cluster));
+            journal_entries.push(Kind::Leaving(member).about(group, cluster));
         }
         for (&group, &member) in &self.discarded {
-            facts.push(Kind::Discarded(member).about(group, 0));
+            journal_entries.push(Kind::Discarded(member).about(group, 0));
         }
         for (&group, &(pause, cluster)) in &self.pauses {
-            facts.push(Kind::Pause(pause).about(group, cluster));
+            journal_entries.push(Kind::Pause(pause).about(group, cluster));
         }
 
         for (&(group, cluster), hosts) in &self.undelivered {
-            facts.push(Kind::Undelivered(true).about(group, cluster));
+            journal_entries.push(Kind::Undelivered(true).about(group, cluster));
             if !hosts.is_empty() {
-                facts.push(Kind::Unconfirmed(Hosts { ids: hosts.clone() }).about(group, cluster));
+                journal_entries
+                    .push(Kind::Unconfirmed(Hosts { ids: hosts.clone() }).about(group, cluster));
             }
         }
 
-        facts.extend(self.lists.iter().map(|(list, hosts)| Fact::of_list(*list, hosts)));
+        journal_entries
+            .extend(self.lists.iter().map(|(list, hosts)| JournalEntry::of_list(*list, hosts)));
 
-        // A deleted group's proof is stored in the same fact as the deletion (H27).
+        // A deleted group's proof is stored in the same journal entry as the deletion (H27).
         let mut proofs =
             BTreeMap::from_iter(self.proofs.iter().map(|(key, proof)| (key, proof.clone())));
         for ((group, cluster, history), &list) in self.deleted.iter() {
@@ -276,32 +281,39 @@ impl Journal {
             // is then needed only to deliver the deletion.
             let needs_list = proof.is_empty() || self.undelivered.contains_key(&(group, cluster));
             let list = if needs_list { list } else { 0 };
-            facts.push(Fact { proof, list, ..Kind::Deleted(history).about(group, cluster) });
+            journal_entries.push(JournalEntry {
+                proof,
+                list,
+                ..Kind::Deleted(history).about(group, cluster)
+            });
         }
         for ((group, cluster), proof) in proofs {
-            facts.push(Fact { group, cluster, kind: None, proof, list: 0 });
+            journal_entries.push(JournalEntry { group, cluster, kind: None, proof, list: 0 });
         }
-        facts
+        journal_entries
     }
 
-    /// Replaces the entries of the journal by these facts. After a crash, the log has the old entries and some of the
+    /// Replaces the journal in the log by these entries. After a crash, the log has the old entries and some of the
     /// new ones, or all new ones.
-    pub(crate) fn rewrite(store: &mut GroupStore, facts: &[Fact]) -> Result<(), Error> {
+    pub(crate) fn rewrite(
+        store: &mut GroupStore,
+        journal_entries: &[JournalEntry],
+    ) -> Result<(), Error> {
         let last = store.reader().last_index();
-        Self::write(store, facts, false)?;
+        Self::write(store, journal_entries, false)?;
         let mark = SnapshotMark::new(last, 1, <_>::default());
         store.append(&LogBatch { compact: Some(mark), ..LogBatch::default() })?;
         Ok(store.release(last + 1)?)
     }
 
-    pub(crate) const fn note_compaction(&mut self, facts: usize) {
-        self.stored = facts;
-        self.compacted = facts;
+    pub(crate) const fn note_compaction(&mut self, journal_entries: usize) {
+        self.stored = journal_entries;
+        self.compacted = journal_entries;
     }
 
-    pub(crate) fn add(&mut self, facts: Vec<Fact>) {
-        self.stored += facts.len();
-        for Fact { group, cluster, kind, proof, list } in facts {
+    pub(crate) fn add(&mut self, journal_entries: Vec<JournalEntry>) {
+        self.stored += journal_entries.len();
+        for JournalEntry { group, cluster, kind, proof, list } in journal_entries {
             if !proof.is_empty() {
                 self.proofs.insert((group, cluster), proof);
             }
@@ -311,7 +323,6 @@ impl Journal {
                 Some(Kind::Origin(mut origin)) => {
                     // An origin written by an earlier release has a split but no lineage.
                     origin.lineage = origin.lineage.or_else(|| Some(self.lineage(origin.split?)));
-                    self.children.extend(origin.split.map(|split| (split.parent, group)));
                     note_splits(&mut self.last_splits, &origin);
                     self.origins.insert((cluster, group), *origin);
                 }
@@ -348,8 +359,8 @@ impl Journal {
         self.leaving.keys().chain(self.pauses.keys())
     }
 
-    /// Drops the leaving and paused members that no longer exist. No fact records that a member is gone, because its
-    /// tombstone does.
+    /// Drops the leaving and paused members that no longer exist. No journal entry records that a member is gone,
+    /// because its tombstone does.
     pub(crate) fn retain_kept(&mut self, exists: impl Fn(u64, u64) -> bool) {
         self.leaving.retain(|group, (member, _)| exists(*group, *member));
         self.discarded.retain(|group, member| exists(*group, *member));
@@ -393,24 +404,25 @@ impl Journal {
         self.last_splits.get(&(group, cluster)).map(|(index, term)| term.proof(*index))
     }
 
-    pub(crate) fn children(&self, parent: u64) -> Vec<u64> {
-        self.children.range((parent, 0)..=(parent, u64::MAX)).map(|(_, child)| *child).collect()
-    }
-
     /// The stored proof of commit of the group's last destroyed member on this host.
     pub(crate) fn proof(&self, group: u64, cluster: u64) -> Option<Proof> {
         Proof::decode(&self.proofs.get((group, cluster))?[..]).ok()
     }
 
-    /// The facts that record a `deletion` together with the hosts that have had members of its group.
-    pub(crate) fn with_former_hosts(&self, deletion: Fact, hosts: &[u32]) -> Vec<Fact> {
+    /// The journal entries that record a `deletion` together with the hosts that have had members of its group.
+    pub(crate) fn with_former_hosts(
+        &self,
+        deletion: JournalEntry,
+        hosts: &[u32],
+    ) -> Vec<JournalEntry> {
         if hosts.is_empty() {
             return vec![deletion];
         }
         // The hash need not be stable across builds, because the key is stored.
         let list = BuildHasherDefault::<DefaultHasher>::new().hash_one(hosts).max(1);
-        let new_list = (!self.lists.contains_key(&list)).then(|| Fact::of_list(list, hosts));
-        new_list.into_iter().chain([Fact { list, ..deletion }]).collect()
+        let new_list =
+            (!self.lists.contains_key(&list)).then(|| JournalEntry::of_list(list, hosts));
+        new_list.into_iter().chain([JournalEntry { list, ..deletion }]).collect()
     }
 
     /// The hosts that are known to have had a member of a deleted group with this id, whatever its cluster id was.
@@ -455,7 +467,7 @@ mod tests {
     use super::*;
     use oarlock_host_core::origin::Creation;
 
-    /// A fact of each kind, byte for byte, and one of a later version.
+    /// A journal entry of each kind, byte for byte, and one of a later version.
     const ENTRY: &[u8] = b"\x0a\x0d\x08\x01\x11parent..\x20\x09\
         \x0a\x27\x08\x02\x11child...\x2a\x1a\x0a\x0d\x08\x01\x11parent..\x18\x09\
             \x12\x07\x08\x01\x12\x03\x01\x02\x03\x18\x01\
@@ -467,10 +479,15 @@ mod tests {
     const LATER: &[u8] = b"\x0a\x02\x78\x01";
 
     #[test]
-    fn version_1_of_the_facts_is_read_and_written_unchanged() {
-        assert_eq!(Facts::decode(ENTRY).expect("facts").encode_to_vec(), ENTRY);
+    fn version_1_of_the_journal_entries_is_read_and_written_unchanged() {
+        assert_eq!(JournalBatch::decode(ENTRY).expect("journal entries").encode_to_vec(), ENTRY);
         let mut journal = Journal::default();
-        journal.add(Facts::decode(&[ENTRY, LATER].concat()[..]).expect("facts").facts);
+        journal.add(
+            JournalBatch::decode(&[ENTRY, LATER].concat()[..])
+                .expect("journal entries")
+                .journal_entries,
+        );
+
         let [parent, child, history] =
             [*b"parent..", *b"child...", *b"history."].map(u64::from_le_bytes);
         let split = Split { parent: 1, cluster: parent, index: 9 };
@@ -482,7 +499,8 @@ mod tests {
             lineage: Some(Lineage { root: parent, depth: 1, splits: Vec::new() }),
             terms: Vec::new(),
         };
-        assert_eq!((journal.origin(2, child), journal.children(1)), (Some(&origin), vec![2]));
+
+        assert_eq!(journal.origin(2, child), Some(&origin));
         assert!(journal.has_booted(child));
         assert!(!journal.has_booted(parent));
         assert!(journal.is_inherited(split));
@@ -493,25 +511,28 @@ mod tests {
         assert_eq!(journal.undelivered, [((1, parent), Vec::new())].into());
     }
 
-    /// The facts and fields that release 4c74778 skips.
+    /// The journal entries and fields that release 4c74778 skips.
     const ADDED: &[u8] = b"\x0a\x0d\x08\x01\x11parent..\x58\x03\
         \x0a\x10\x08\x01\x11parent..\x62\x03\x0a\x01\x04\
         \x0a\x28\x08\x03\x11grand...\x2a\x1b\x0a\x02\x08\x02\
             \x22\x15\x09root....\x10\x02\x1a\x08\x08\x81\x01\x18\x89\x80\x80\x01";
 
     #[test]
-    fn a_compaction_keeps_every_kind_of_fact_and_may_be_cut_short() {
-        assert_eq!(Facts::decode(ADDED).expect("facts").encode_to_vec(), ADDED);
+    fn a_compaction_keeps_every_kind_of_journal_entry_and_may_be_cut_short() {
+        assert_eq!(JournalBatch::decode(ADDED).expect("journal entries").encode_to_vec(), ADDED);
         let mut journal = Journal::default();
-        let written = Facts::decode(&[ENTRY, ADDED].concat()[..]).expect("facts").facts;
+        let written = JournalBatch::decode(&[ENTRY, ADDED].concat()[..])
+            .expect("journal entries")
+            .journal_entries;
         journal.add(written.clone());
-        let (facts, mut again) = (journal.facts(), Journal::default());
-        assert_eq!((facts.len(), journal.len()), (written.len(), written.len()));
-        again.add(facts.clone());
-        assert_eq!(again.facts(), facts);
-        for fact in &facts {
-            journal.add(vec![fact.clone()]);
-            assert_eq!(journal.facts(), facts);
+        let journal_entries = journal.journal_entries();
+        let mut again = Journal::default();
+        assert_eq!((journal_entries.len(), journal.len()), (written.len(), written.len()));
+        again.add(journal_entries.clone());
+        assert_eq!(again.journal_entries(), journal_entries);
+        for journal_entry in &journal_entries {
+            journal.add(vec![journal_entry.clone()]);
+            assert_eq!(journal.journal_entries(), journal_entries);
         }
     }
 
@@ -522,16 +543,20 @@ mod tests {
     #[test]
     fn deletions_share_a_list_of_hosts_and_a_compaction_keeps_it() {
         let mut journal = Journal::default();
-        journal.add(Facts::decode(LISTED).expect("facts").facts);
-        assert_eq!(Facts { facts: journal.facts() }.encode_to_vec(), LISTED);
+        journal.add(JournalBatch::decode(LISTED).expect("journal entries").journal_entries);
+        assert_eq!(
+            JournalBatch { journal_entries: journal.journal_entries() }.encode_to_vec(),
+            LISTED
+        );
         for (group, count) in [(1, 2), (2, 1)] {
-            let facts = journal.with_former_hosts(Kind::Deleted(7).about(group, 9), &[4, 5]);
-            assert_eq!(facts.len(), count, "(H27)");
-            journal.add(facts);
+            let journal_entries =
+                journal.with_former_hosts(Kind::Deleted(7).about(group, 9), &[4, 5]);
+            assert_eq!(journal_entries.len(), count, "(H27)");
+            journal.add(journal_entries);
         }
         assert_eq!(journal.former_hosts(1), [1, 3, 4, 5].into());
         assert_eq!(journal.former_hosts(2), [4, 5].into());
-        assert_eq!(journal.facts().len(), journal.len());
+        assert_eq!(journal.journal_entries().len(), journal.len());
     }
 
     /// The proof of a deleted group, and that of a member that has moved away.
@@ -539,18 +564,22 @@ mod tests {
         \x0a\x11\x08\x02\x11child...\x6a\x04\x12\x02\x09\x02";
 
     #[test]
-    fn a_compaction_puts_a_proof_into_the_fact_of_its_deletion() {
+    fn a_compaction_puts_a_proof_into_the_journal_entry_of_its_deletion() {
         let [parent, child, history] =
             [*b"parent..", *b"child...", *b"history."].map(u64::from_le_bytes);
         let (mut journal, proof) = (Journal::default(), Proof::new(0, [(9, 2)]));
         journal.add(vec![
-            Fact { list: 7, ..Kind::Deleted(history).about(1, parent) },
-            Fact::of_proof(1, parent, &proof),
-            Fact::of_proof(2, child, &proof),
+            JournalEntry { list: 7, ..Kind::Deleted(history).about(1, parent) },
+            JournalEntry::of_proof(1, parent, &proof),
+            JournalEntry::of_proof(2, child, &proof),
         ]);
-        assert_eq!(Facts { facts: journal.facts() }.encode_to_vec(), PROOFS);
+        assert_eq!(
+            JournalBatch { journal_entries: journal.journal_entries() }.encode_to_vec(),
+            PROOFS
+        );
+
         let mut again = Journal::default();
-        again.add(Facts::decode(PROOFS).expect("facts").facts);
+        again.add(JournalBatch::decode(PROOFS).expect("journal entries").journal_entries);
         assert_eq!(
             [again.proof(1, parent), again.proof(2, child)],
             [Some(proof.clone()), Some(proof)]

@@ -18,7 +18,6 @@ pub use oarlock_raftnode::{self as raftnode, Config, NodeHandle, StateMachine};
 mod builder;
 pub use builder::{HostBuilder, group_config};
 
-mod disaster;
 mod engine;
 
 mod error;
@@ -63,6 +62,7 @@ mod removed;
 pub use removed::{Awaited, RemovedMember};
 
 mod rescue;
+mod restore_and_rescue;
 
 mod run;
 

@@ -6,8 +6,11 @@ use crate::Group;
 
 /// Opens and destroys the state machines of a host's groups.
 ///
-/// A closure `Fn(Group) -> S` implements this trait, for state machines that begin empty and keep no files. The methods
-/// may block. They are called on any thread. `open` and `destroy` are never called concurrently for the same group.
+/// A closure `Fn(Group) -> S` implements this trait, for state machines that begin empty and keep no files. Its `open`
+/// fails for one that [keeps its own data](StateMachine::keeps_own_data).
+///
+/// The methods may block. They are called on any thread. `open` and `destroy` are never called concurrently for the
+/// same group.
 ///
 /// To read a group's state, let `open` make a new state, and store a shared reference to it in this `Machines` value,
 /// which you can get from [`Host::machines`](crate::Host::machines). Call [`read_index`](crate::NodeHandle::read_index)
@@ -45,35 +48,30 @@ pub trait Machines: Send + Sync + 'static {
 
     /// Deletes the data of a group that was removed from this host, durably. Its state machine has been dropped. The
     /// host may call this again after it has succeeded. The host may also call it for a group that was never opened,
-    /// and for the child of a [fork](Group::fork) that was interrupted. The default does nothing.
+    /// and for the child of a [fork](Group::fork) that was interrupted. If the state machines keep nothing outside
+    /// themselves, return `Ok(())`.
     ///
     /// # Errors
     /// After an error, the host retries the call every second, also after a restart.
-    fn destroy(&self, group: Group) -> Result<(), ApplyError> {
-        let _ = group;
-        Ok(())
-    }
+    fn destroy(&self, group: Group) -> Result<(), ApplyError>;
 
     /// Whether this host accepts a new member whose state has this [descriptor](Group::describe). The host calls this
-    /// when the member is invited, and before its first snapshot. After `false`, the host asks again later. The default
-    /// accepts every member.
+    /// when the member is invited, and before its first snapshot. After `false`, the host asks again later. If each
+    /// group has a store of its own, return `true`.
     ///
     /// **Accept a descriptor that overlaps only the group's own reservation, or its member never gets a snapshot.** The
     /// descriptor is empty if the group has not described itself. A panic counts as `false`.
     ///
-    /// The host itself defers a child whose parent on this host has yet to [fork](Group::fork). You need to implement
-    /// this method if groups share their keys in one store. Refuse a descriptor that overlaps another group on this
-    /// host. That can be an ancestor that lags, is down or is not destroyed yet, or a group that this host has yet to
+    /// The host itself defers a child whose parent on this host has yet to [fork](Group::fork). If groups share their
+    /// keys in one store, refuse a descriptor that overlaps another group on this host. That can be an ancestor that
+    /// lags, is down or is not destroyed yet, or a group that this host has yet to
     /// [create](crate::Host::create) by a call of its own.
     ///
     /// In the same atomic step, reserve the keys that you accept, in addition to those that you have accepted for the
     /// group before. The reservation lasts until the group's state machine is restored, opened with a state, or
     /// [destroyed](Self::destroy). Keep reservations in memory: after a restart, the host calls this method again for
     /// the reservations that are still needed.
-    fn accept(&self, group: Group, descriptor: &[u8]) -> bool {
-        let _ = (group, descriptor);
-        true
-    }
+    fn accept(&self, group: Group, descriptor: &[u8]) -> bool;
 
     /// Sets the options that only a [`NodeBuilder`] has, such as an observer or a handler for `ask_leader`. An observer
     /// must not block, because it runs on threads that all groups share.
@@ -87,7 +85,20 @@ impl<S: StateMachine, F: Fn(Group) -> S + Send + Sync + 'static> Machines for F 
     type Machine = S;
 
     fn open(&self, group: Group) -> Result<S, ApplyError> {
-        Ok(self(group))
+        let machine = self(group);
+        if machine.keeps_own_data() {
+            let advice = "a closure cannot destroy the data that a state machine keeps: implement `Machines`";
+            return Err(advice.into());
+        }
+        Ok(machine)
+    }
+
+    fn destroy(&self, _: Group) -> Result<(), ApplyError> {
+        Ok(())
+    }
+
+    fn accept(&self, _: Group, _: &[u8]) -> bool {
+        true
     }
 }
 

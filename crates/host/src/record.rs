@@ -18,7 +18,7 @@ use prost::Message;
 
 use crate::Error;
 use crate::handshakes::Objection;
-use crate::journal::{Fact, Journal};
+use crate::journal::{Journal, JournalEntry};
 
 const RECORD_VERSION: u32 = 1;
 /// The record's version while a member is leaving or paused (H14), or while state from a rescue must be obeyed (H17). A
@@ -38,7 +38,7 @@ const LOST_IN_HELLO: usize = 128;
 struct Start {
     /// A random id, generated when the directory was created.
     #[prost(fixed64, tag = "1")]
-    birth: u64,
+    directory_id: u64,
     /// Counts the starts, from 1.
     #[prost(uint64, tag = "2")]
     number: u64,
@@ -85,7 +85,7 @@ struct Stored {
     /// Whether the journal is complete for all earlier starts. A release without a journal drops this field.
     #[prost(bool, tag = "13")]
     has_journal: bool,
-    /// The `peers` whose last hello said that they read proofs. A release without proofs drops this field.
+    /// The `peers` that are known to read proofs. Previews 7 to 11 need it after a rollback.
     #[prost(uint32, repeated, tag = "14")]
     proof_readers: Vec<u32>,
     /// The hosts that a rescue has declared lost, ascending (H17).
@@ -156,7 +156,7 @@ impl Stored {
 
     /// Handles the restore stage of an admitted peer. Returns whether the peer is in a restore that is not known to be
     /// complete.
-    fn hear_stage(&mut self, hello: &Hello) -> bool {
+    fn handle_stage(&mut self, hello: &Hello) -> bool {
         let is_same = hello.restore.is_some() && hello.restore == self.restore_id();
         // This host has no copies, and was added with `restore_directory` after the restore was over.
         if is_same && hello.stage() == Stage::Complete && !self.has_marks {
@@ -165,11 +165,9 @@ impl Stored {
         hello.stage() != Stage::Complete && !(is_same && self.stage() == Stage::Complete)
     }
 
-    fn note_release(&mut self, peer: u32, hello: &Hello) {
-        match (self.proof_readers.binary_search(&peer), hello.reads_proofs) {
-            (Err(position), true) => self.proof_readers.insert(position, peer),
-            (Ok(position), false) => _ = self.proof_readers.remove(position),
-            _ => {}
+    fn note_proof_reader(&mut self, peer: u32) {
+        if let Err(position) = self.proof_readers.binary_search(&peer) {
+            self.proof_readers.insert(position, peer);
         }
     }
 
@@ -236,12 +234,22 @@ pub(crate) struct Hello {
     /// Derived from the name of the last restart from copies.
     #[prost(fixed64, optional, tag = "7")]
     restore: Option<u64>,
-    /// Whether the sender reads proofs of commit (H13).
+    /// Whether the sender reads proofs of commit (H13). Hosts do so since preview 7.
     #[prost(bool, tag = "8")]
     reads_proofs: bool,
 }
 
 impl Hello {
+    /// Refuses a host that would give up its log without a proof, and with it the data of a split (H13).
+    pub(crate) fn check_release(&self) -> Result<(), Refusal> {
+        if self.reads_proofs {
+            return Ok(());
+        }
+        let reason = "a host of preview 6 or earlier cannot run beside a release after commit 4602a063: upgrade the \
+            hosts through that commit, or stop all hosts and start them with the new release";
+        Err(Refusal::Protocol { reason: reason.into() })
+    }
+
     pub(crate) fn read(bytes: Bytes) -> Result<Self, Refusal> {
         let hello = Self::decode(bytes).ok().filter(|hello| hello.version == PROTOCOL_VERSION);
         hello.ok_or_else(|| Refusal::Protocol {
@@ -254,7 +262,7 @@ impl Start {
     /// Checks that this start, with its `lineage`, descends from `known`. If `known` is older than the lineage, the
     /// check passes.
     fn follows(self, lineage: &[u64], known: Self) -> Result<(), Objection> {
-        if self.birth != known.birth {
+        if self.directory_id != known.directory_id {
             return Err(Objection::Wiped);
         }
         let back = self.number.checked_sub(known.number).ok_or(Objection::RolledBack)?;
@@ -280,13 +288,12 @@ pub(crate) struct Checked {
     pub(crate) is_restoring: bool,
 }
 
-/// The host's record and journal. The journal and the cached host sets have separate locks, so that their readers never
-/// wait for a sync.
+/// The host's record and journal. The journal and the set of lost hosts have separate locks, so that their readers
+/// never wait for a sync.
 pub(crate) struct Record {
     state: Mutex<(GroupStore, Stored)>,
     journal: RwLock<Journal>,
     lost: RwLock<BTreeSet<u32>>,
-    without_proofs: RwLock<BTreeSet<u32>>,
 }
 
 impl Record {
@@ -308,7 +315,7 @@ impl Record {
 
         let metadata = store.state()?.metadata;
         let stored = if metadata.is_empty() && groups.len() <= 1 {
-            let start = Start { birth: random_id(), ..Start::default() };
+            let start = Start { directory_id: random_id(), ..Start::default() };
             Stored { version: RECORD_VERSION, host, token_id, start, ..Stored::default() }
         } else {
             Stored::decode(metadata).map_err(|_| Error::Foreign)?
@@ -328,7 +335,6 @@ impl Record {
             state: Mutex::new((store, stored)),
             journal: RwLock::new(journal),
             lost: RwLock::default(),
-            without_proofs: RwLock::default(),
         };
 
         record.update(Stored::begin_start)?;
@@ -352,9 +358,6 @@ impl Record {
             store.sync()?;
             *stored = next;
             *self.lost.write() = stored.lost.iter().copied().collect();
-            let met = stored.peers.keys().copied();
-            *self.without_proofs.write() =
-                met.filter(|host| !stored.proof_readers.contains(host)).collect();
         }
         Ok(result)
     }
@@ -364,44 +367,44 @@ impl Record {
         self.journal.read()
     }
 
-    /// Adds facts to the journal. They are durable before anything that any group appends later.
-    pub(crate) fn add(&self, facts: Vec<Fact>) -> Result<(), Error> {
+    /// Adds entries to the journal. They are durable before anything that any group appends later.
+    pub(crate) fn add(&self, journal_entries: Vec<JournalEntry>) -> Result<(), Error> {
         let (store, _) = &mut *self.state.lock();
-        Journal::write(store, &facts, false)?;
-        self.journal.write().add(facts);
+        Journal::write(store, &journal_entries, false)?;
+        self.journal.write().add(journal_entries);
         Ok(())
     }
 
-    /// Adds facts to the journal, and returns when they are durable. After an error, they may or may not be durable.
-    pub(crate) fn add_durably(&self, facts: Vec<Fact>) -> Result<(), Error> {
-        if facts.is_empty() {
+    /// Adds entries to the journal, and returns when they are durable. After an error, they may or may not be durable.
+    pub(crate) fn add_durably(&self, journal_entries: Vec<JournalEntry>) -> Result<(), Error> {
+        if journal_entries.is_empty() {
             return Ok(());
         }
 
         let (store, stored) = &mut *self.state.lock();
-        let keeps = facts.iter().any(Fact::keeps_member);
+        let keeps = journal_entries.iter().any(JournalEntry::is_leaving_or_paused);
         let version = if keeps { KEEPING_VERSION } else { stored.version };
         if version != stored.version {
             let metadata = Some(Stored { version, ..stored.clone() }.encode_to_vec().into());
             store.append_from_reserve(&LogBatch { metadata, ..LogBatch::default() })?;
         }
 
-        Journal::write(store, &facts, true)?;
+        Journal::write(store, &journal_entries, true)?;
         store.sync()?;
         stored.version = version;
-        self.journal.write().add(facts);
+        self.journal.write().add(journal_entries);
         Ok(())
     }
 
-    /// Rewrites the journal without the obsolete facts about removed members.
+    /// Rewrites the journal without the obsolete entries about removed members.
     pub(crate) fn compact_journal(&self, log: &GroupLog) -> Result<(), Error> {
         let (store, _) = &mut *self.state.lock();
         // Hold the record's lock, so that a member that is created meanwhile finds its origin missing, and adds it
         // again.
         self.journal.write().forget(|group| log.tombstone(group).is_some());
-        let facts = self.journal.read().facts();
-        Journal::rewrite(store, &facts)?;
-        self.journal.write().note_compaction(facts.len());
+        let journal_entries = self.journal.read().journal_entries();
+        Journal::rewrite(store, &journal_entries)?;
+        self.journal.write().note_compaction(journal_entries.len());
         Ok(())
     }
 
@@ -409,9 +412,9 @@ impl Record {
         self.state.lock().1.has_journal
     }
 
-    /// Adds facts, marks the journal as up to date, and recomputes the record's format version.
-    pub(crate) fn update_journal(&self, facts: Vec<Fact>) -> Result<(), Error> {
-        self.add(facts)?;
+    /// Adds entries, marks the journal as up to date, and recomputes the record's format version.
+    pub(crate) fn update_journal(&self, journal_entries: Vec<JournalEntry>) -> Result<(), Error> {
+        self.add(journal_entries)?;
         self.update(|stored| stored.has_journal = true)
     }
 
@@ -463,7 +466,8 @@ impl Record {
         self.state.lock().1.peers.contains_key(&peer)
     }
 
-    /// Checks each host's start against the other host's record. If both pass, the peer's start is recorded.
+    /// Checks each host's start against the other host's record. If both pass, the peer's start is recorded,
+    /// unless its release is refused.
     pub(crate) fn check(&self, peer: u32, hello: &Hello) -> Result<Checked, Error> {
         self.update(|stored| {
             let Stored { host, start, lineage, peers, lost, .. } = stored;
@@ -474,13 +478,13 @@ impl Record {
             let own = if hello.lost.contains(host) { Err(Objection::Lost) } else { own };
             let theirs = if lost.contains(&peer) { Err(Objection::Lost) } else { theirs };
 
-            let have_passed = own.is_ok() && theirs.is_ok();
+            let have_passed = own.is_ok() && theirs.is_ok() && hello.reads_proofs;
             let mut is_restoring = false;
             if have_passed {
                 peers.insert(peer, hello.start);
                 stored.add_lost(&hello.lost);
-                stored.note_release(peer, hello);
-                is_restoring = stored.hear_stage(hello);
+                stored.note_proof_reader(peer);
+                is_restoring = stored.handle_stage(hello);
             }
             Checked { own, theirs: theirs.map(|()| hello.start.number), is_restoring }
         })
@@ -502,11 +506,6 @@ impl Record {
 
     pub(crate) fn is_lost(&self, host: u32) -> bool {
         self.lost.read().contains(&host)
-    }
-
-    /// Whether `host` ran a release without proofs of commit at its last handshake with this host.
-    pub(crate) fn lacks_proofs(&self, host: u32) -> bool {
-        self.without_proofs.read().contains(&host)
     }
 
     pub(crate) fn stage(&self) -> Stage {
@@ -544,7 +543,7 @@ impl Record {
         self.update(|stored| {
             stored.restore = Some(restore.into());
             stored.stage = Stage::Rescuing.into();
-            stored.start.birth = random_id();
+            stored.start.directory_id = random_id();
             stored.peers.clear();
         })
     }

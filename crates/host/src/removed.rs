@@ -35,16 +35,15 @@ pub enum Awaited {
     RenameChild,
     /// The member can commit nothing, because it is [held](crate::Error::Held) or in quarantine, or has a verdict.
     Discard,
-    /// A voter on an earlier release may have a split to apply, and cannot read the proof that the split is committed.
-    EarlierRelease {
-        /// The hosts of such voters, and of the members that stay for them, in ascending order.
-        hosts: Vec<u32>,
-    },
 }
 
 impl fmt::Display for Awaited {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Majority { hosts } if hosts.is_empty() => f.write_str(
+                "it waits for a majority, but the other voters have left: if its data is wanted, copy the host's \
+                 directory while it is shut down; then call `Host::discard_unapplied`",
+            ),
             Self::Majority { hosts } => write!(
                 f,
                 "it waits for a majority: start the hosts {hosts:?}, and restart their members of the group"
@@ -57,10 +56,6 @@ impl fmt::Display for Awaited {
             Self::Discard => f.write_str(
                 "it can never run again: if its data is wanted, copy the host's directory while it is shut \
                  down; then call `Host::discard_unapplied`",
-            ),
-            Self::EarlierRelease { hosts } => write!(
-                f,
-                "the hosts {hosts:?} still need it for a host of an earlier release: start all hosts, and upgrade them"
             ),
         }
     }

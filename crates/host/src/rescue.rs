@@ -156,8 +156,8 @@ impl Call {
         }
 
         match self.purpose {
-            Purpose::Plan => Ok(self.conclude_plan(now >= self.began + patience(engine))),
-            Purpose::Rescue => self.conclude_rescue(now >= self.stalled.1 + patience(engine)),
+            Purpose::Plan => Ok(self.conclude_plan(now >= self.began + answer_timeout(engine))),
+            Purpose::Rescue => self.conclude_rescue(now >= self.stalled.1 + answer_timeout(engine)),
         }
     }
 
@@ -254,7 +254,7 @@ impl Call {
         for (&host, exchange) in
             self.hosts.iter_mut().filter(|(_, exchange)| exchange.report_from.is_some())
         {
-            if now >= exchange.heard + patience(engine) {
+            if now >= exchange.heard + answer_timeout(engine) {
                 return Err(Error::HostSilent { host });
             }
 
@@ -338,7 +338,7 @@ impl Call {
 }
 
 /// How long a host may be silent, and how long a plan waits for members that are busy.
-fn patience(engine: &Engine) -> Duration {
+fn answer_timeout(engine: &Engine) -> Duration {
     PROBE_TIMEOUT.max(engine.links.timing.election_timeout() * 5)
 }
 

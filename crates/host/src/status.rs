@@ -1,7 +1,8 @@
 //! The status and the counters of a host and of its groups.
 
 use oarlock_raftnode::hosted::Memory;
-use oarlock_raftnode::{NodeEnd, Stats, Vitals, transport};
+use oarlock_raftnode::status::{Stats, Vitals};
+use oarlock_raftnode::{NodeEnd, transport};
 
 use crate::Group;
 

@@ -9,21 +9,22 @@
 //! | `timer` | 1 | never |
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use oarlock_raftnode::hosted::Work;
+use oarlock_raftnode::hosted::{Work, panic_message};
 use parking_lot::Mutex;
 
-use crate::Machines;
 use crate::engine::{Engine, PASSES_PER_TURN, Round, run_job};
 use crate::groups::Groups;
+use crate::{Error, Machines};
 
 /// A spare thread replaces a thread that has been in one turn for this long (H6).
-const PATIENCE: Duration = Duration::from_millis(100);
+const WAIT_TIMEOUT: Duration = Duration::from_millis(100);
 const MAX_SPARES: usize = 64;
 /// How long a shutdown waits to join the threads. Threads that hang are detached.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -33,27 +34,27 @@ const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 type Serve = Arc<dyn Fn(&dyn Fn()) -> bool + Send + Sync>;
 
 /// What the threads of a pool do, and when they are replaced.
-struct Duty {
+struct PoolSpec {
     name: &'static str,
     /// How long a turn may last before a spare replaces its thread, and the maximum number of spares.
-    patience: Duration,
+    stuck_timeout: Duration,
     spares: usize,
     /// Waits for work. Returns `false` when the queue is closed.
     wait: fn(&Engine) -> bool,
     turn: fn(&Engine) -> bool,
 }
 
-const WORKER: Duty = Duty {
+const WORKER: PoolSpec = PoolSpec {
     name: "oarlock-worker",
-    patience: Duration::MAX,
+    stuck_timeout: Duration::MAX,
     spares: 0,
     wait: |engine| engine.scheduler.queue(Work::Pass).wait(PASSES_PER_TURN),
     turn: Engine::pass,
 };
 
-const WRITER: Duty = Duty {
+const WRITER: PoolSpec = PoolSpec {
     name: "oarlock-writer",
-    patience: Duration::MAX,
+    stuck_timeout: Duration::MAX,
     spares: 0,
     wait: |engine| engine.scheduler.queue(Work::Write).wait(1),
     turn: |engine| {
@@ -62,26 +63,26 @@ const WRITER: Duty = Duty {
     },
 };
 
-const APPLY: Duty = Duty {
+const APPLY: PoolSpec = PoolSpec {
     name: "oarlock-apply",
-    patience: PATIENCE,
+    stuck_timeout: WAIT_TIMEOUT,
     spares: MAX_SPARES,
     wait: |engine| engine.scheduler.queue(Work::Apply).wait(1),
     turn: |engine| engine.apply(|_| true),
 };
 
-const JOB: Duty = Duty {
+const JOB: PoolSpec = PoolSpec {
     name: "oarlock-job",
-    patience: PATIENCE,
+    stuck_timeout: WAIT_TIMEOUT,
     spares: MAX_SPARES,
     wait: |engine| engine.jobs.short.wait(1),
     turn: |engine| run_job(&engine.jobs.short),
 };
 
-const LONG_JOB: Duty = Duty {
+const LONG_JOB: PoolSpec = PoolSpec {
     name: "oarlock-long-job",
     // Long jobs such as snapshots are slow by nature, and share a disk.
-    patience: Duration::from_secs(1),
+    stuck_timeout: Duration::from_secs(1),
     spares: 8,
     wait: |engine| engine.jobs.long.wait(1),
     turn: |engine| run_job(&engine.jobs.long),
@@ -89,7 +90,7 @@ const LONG_JOB: Duty = Duty {
 
 /// Threads that serve one queue.
 struct Pool {
-    duty: Duty,
+    spec: PoolSpec,
     serve: Serve,
     threads: Vec<PoolThread>,
 }
@@ -114,7 +115,7 @@ impl Pool {
         let serve = Arc::clone(&self.serve);
         let activity = Arc::<Activity>::default();
         let own = Arc::clone(&activity);
-        let handle = thread::Builder::new().name(self.duty.name.into()).spawn(move || {
+        let handle = thread::Builder::new().name(self.spec.name.into()).spawn(move || {
             let count = || _ = own.turns.fetch_add(1, Relaxed);
             while !own.is_replaced.load(Relaxed) && serve(&count) {
                 count();
@@ -136,10 +137,11 @@ impl Pool {
             let turn = activity.turns.load(Relaxed);
             if turn != seen.0 || turn % 2 == 0 {
                 *seen = (turn, now);
-            } else if now - seen.1 >= self.duty.patience && !activity.is_replaced.load(Relaxed) {
+            } else if now - seen.1 >= self.spec.stuck_timeout && !activity.is_replaced.load(Relaxed)
+            {
                 let activity = Arc::clone(activity);
                 // If no thread can be started, the next tick tries again.
-                let is_replaced = self.stuck() < self.duty.spares && self.spawn().is_ok();
+                let is_replaced = self.stuck() < self.spec.spares && self.spawn().is_ok();
                 activity.is_replaced.store(is_replaced, Relaxed);
             }
         }
@@ -173,24 +175,24 @@ impl Threads {
     fn start_pool<M: Machines>(
         &self,
         groups: &Arc<Groups<M>>,
-        duty: Duty,
+        spec: PoolSpec,
         size: usize,
     ) -> io::Result<()> {
-        let Duty { wait, turn, .. } = duty;
+        let PoolSpec { name, wait, turn, .. } = spec;
         let groups = Arc::clone(groups);
         let serve = Arc::new(move |begin: &dyn Fn()| {
             let is_open = wait(&groups.engine);
             if is_open {
                 let _scope = groups.engine.log_scope(0).enter();
                 begin();
-                turn(&groups.engine);
+                fail_on_panic(&groups.engine, name, || _ = turn(&groups.engine));
             }
             is_open
         });
 
         // The pool is kept after an error too, so that the shutdown joins the threads that did start.
         let mut pools = self.pools.lock();
-        let mut pool = Pool { duty, serve, threads: Vec::new() };
+        let mut pool = Pool { spec, serve, threads: Vec::new() };
         let spawned = (0..size).try_for_each(|_| pool.spawn());
         pools.push(pool);
         spawned
@@ -212,7 +214,7 @@ impl Threads {
                     grain
                 };
 
-                groups.tick();
+                fail_on_panic(&groups.engine, "oarlock-timer", || groups.tick());
                 for pool in pools.lock().iter_mut() {
                     pool.supervise(Instant::now());
                 }
@@ -247,12 +249,25 @@ impl Threads {
     }
 }
 
-/// Runs `work` on a new thread, and waits for at most `timeout`. If no thread can be started, `work` is dropped.
-pub(crate) fn run_within(timeout: Duration, work: impl FnOnce() + Send + 'static) {
+/// Half of a turn or a tick leaves an unknown state, so its panic ends the host (O62). The thread goes on, because it
+/// is needed to stop the groups.
+fn fail_on_panic(engine: &Engine, thread: &'static str, work: impl FnOnce()) {
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
+        engine.guard.fail(Error::Panicked { thread, message: panic_message(&*panic) });
+    }
+}
+
+/// Runs `work` on a new thread, and waits for at most `timeout`. If no thread can be started, it runs on this one.
+pub(crate) fn run_within(timeout: Duration, work: impl FnOnce() + Clone + Send + 'static) {
     let (finished, done) = channel::<()>();
-    let _ = thread::Builder::new().name("oarlock-close".into()).spawn(move || {
-        work();
+    let on_thread = work.clone();
+    let spawned = thread::Builder::new().name("oarlock-close".into()).spawn(move || {
+        on_thread();
         drop(finished);
     });
-    let _ = done.recv_timeout(timeout);
+
+    match spawned {
+        Ok(_) => drop(done.recv_timeout(timeout)),
+        Err(_) => work(),
+    }
 }

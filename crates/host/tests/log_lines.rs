@@ -7,7 +7,7 @@ mod support;
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use oarlock_host::raftnode::membership::Change;
 use parking_lot::Mutex;
-use support::{PATIENCE, Quirk, Sites, append, wait_until};
+use support::{Quirk, Sites, WAIT_TIMEOUT, append, wait_until};
 
 #[derive(Debug)]
 struct Line {
@@ -54,7 +54,7 @@ fn each_line_of_a_hosted_node_names_its_host_and_its_group() {
     log::set_logger(&LINES).expect("the first");
     log::set_max_level(LevelFilter::Info);
     let sites = Sites::new(3);
-    let mut hosts = sites.found(11..=15, |it| it);
+    let mut hosts = sites.bootstrap(11..=15, |it| it);
     for group in 11..=15 {
         _ = append(&hosts[0], group, 1);
     }
@@ -77,7 +77,7 @@ fn each_line_of_a_hosted_node_names_its_host_and_its_group() {
     expect_line(2, 13, "is down");
 
     sites.lists(1).set(14, Quirk::FailsToWriteSnapshot, true);
-    drop(node(1, 14).snapshot_now(PATIENCE));
+    drop(node(1, 14).snapshot_now(WAIT_TIMEOUT));
     expect_line(1, 14, "the view is gone"); // in a job
 
     sites.lists(3).set(15, Quirk::FailsToDestroy, true);

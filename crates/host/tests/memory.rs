@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use oarlock_host::raftnode::{ApplyError, Committed, RestoreError, SnapshotId, SnapshotView};
 use oarlock_host::{Group, Host, HostBuilder, Machines, StateMachine, group_config};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The target is 24 KB. The margin covers the memory that the allocator retains after the bursts, which is spread over
 /// few groups here.
@@ -31,6 +31,10 @@ impl Machines for Stateless {
     fn destroy(&self, _: Group) -> Result<(), ApplyError> {
         Ok(())
     }
+
+    fn accept(&self, _: Group, _: &[u8]) -> bool {
+        true
+    }
 }
 
 impl StateMachine for Stateless {
@@ -47,6 +51,10 @@ impl StateMachine for Stateless {
     fn restore(&mut self, _: SnapshotId, _: &mut dyn Read) -> Result<(), RestoreError> {
         Ok(())
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 impl SnapshotView for Stateless {
@@ -62,10 +70,10 @@ fn anonymous_bytes() -> u64 {
 }
 
 /// Bootstraps the groups, writes to each through all hosts, and waits until all sleep.
-fn found_and_write(hosts: &[Host<Stateless>], groups: Range<u64>) {
+fn bootstrap_and_write(hosts: &[Host<Stateless>], groups: Range<u64>) {
     let found = |group| hosts.iter().map(move |host| host.create(group, 1..=3).expect("it is new"));
     let nodes: Vec<_> = groups.flat_map(found).collect();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     for members in nodes.chunks(hosts.len()) {
         let burst = || {
             let writes = members.iter().cycle().take(BURST).map(|node| node.propose(vec![0; 64]));
@@ -92,14 +100,15 @@ fn a_group_that_sleeps_has_freed_the_buffers_of_its_writes() {
     let hosts = [1, 2, 3].map(|host| {
         HostBuilder::new(host, dir.path().join(host.to_string()))
             .hosts(urls.clone())
-            .config(config.clone().request_timeout(PATIENCE))
+            .config(config.clone().request_timeout(WAIT_TIMEOUT))
             .workers(2)
             .start(Stateless)
             .expect("it starts")
     });
+
     let memory_after = |rounds: Range<u64>| {
         for at in rounds {
-            found_and_write(&hosts, 1 + at * AT_ONCE..1 + (at + 1) * AT_ONCE);
+            bootstrap_and_write(&hosts, 1 + at * AT_ONCE..1 + (at + 1) * AT_ONCE);
         }
         anonymous_bytes()
     };

@@ -87,7 +87,7 @@ impl Entry {
         };
 
         let mut caller = Identity::Anonymous;
-        if level > Level::Latest {
+        if level > Level::NoHistory {
             let Envelope { user, users_revision, only_in_term: only } = Envelope::decode(entry)?;
             if only != 0 && only != term {
                 return Ok(Err(Refusal::OtherTerm));
@@ -140,8 +140,8 @@ pub(crate) fn join(op: Op, envelope: &Envelope) -> Bytes {
 
 /// Decodes `entry`, which was appended in `term` to the log of a store at `level`. A refusal is the entry's outcome on
 /// every copy of the store: [`Refusal::OtherTerm`] for a command that is bound to another term
-/// ([`Lessor::revocation`](crate::Lessor::revocation)), or [`Refusal::TooDeep`] for a command that preview 1
-/// accepted but could not decode.
+/// ([`Lessor::revocation`](crate::Lessor::revocation)), or [`Refusal::TooDeep`] for a command that is nested
+/// too deeply to be decoded.
 ///
 /// # Errors
 /// [`CommandError`], for bytes that no version up to this one wrote, and for a change of users or a checkpoint: a log

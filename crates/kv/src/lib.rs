@@ -23,6 +23,7 @@
 //! # What this crate does not do
 //! This crate has no log, no files, no sockets, no threads and no clock. The owner of the log keeps the commands, and
 //! passes the time to a [`Lessor`], which then knows which leases have expired.
+#![forbid(unsafe_code)]
 #![warn(missing_debug_implementations)]
 
 pub use oarlock_auth as auth;
@@ -52,11 +53,13 @@ pub mod rights;
 mod shared;
 pub use shared::{
     ReadError, Reading, Shared, SharedImage,
-    borrowing::{ImageSource, ValueChanged},
     listing::{Listing, ListingParts, Measuring},
     read_txn::{Comparing, is_read_only},
     reply::{PendingReply, ReplyPin},
 };
+
+mod skip;
+pub use skip::TooManyRevisions;
 
 mod span;
 pub use span::prefix_end;
@@ -72,7 +75,7 @@ pub use store::{
 };
 
 mod table;
-pub use table::{Size, pages::PAGE_BYTES};
+pub use table::Size;
 
 pub mod txn;
 

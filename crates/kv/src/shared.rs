@@ -31,7 +31,6 @@ use crate::{
     table::Table,
 };
 
-pub(crate) mod borrowing;
 mod cost;
 pub(crate) mod hub;
 pub(crate) mod listing;
@@ -169,6 +168,17 @@ impl Shared {
         if before != store.first_change() {
             self.notify(store); // E5: it compacts, like a command
         }
+    }
+
+    /// Raises the revision, as [`Store::skip_revisions`] does.
+    ///
+    /// # Errors
+    /// As that method.
+    pub fn skip_revisions(&self, count: u64) -> Result<(), crate::TooManyRevisions> {
+        let mut store = self.writable();
+        store.skip_revisions(count)?;
+        self.notify(store);
+        Ok(())
     }
 
     /// Frees what was compacted away, as [`Store::purge`] does.
@@ -403,7 +413,6 @@ impl Reading {
     pub fn step(&mut self) -> Result<bool, ReadError> {
         let Some(pinned) = &self.pinned else { return Ok(true) };
         let is_complete = pinned.with_table(|table| self.read.step(table, PIECE))?;
-        self.read.trim();
         if is_complete {
             self.pinned = None;
         }
@@ -511,6 +520,7 @@ mod tests {
         for number in 0..3000 {
             put(&shared, number);
         }
+
         for revision in [1, 900, 2500, 0] {
             let expected =
                 shared.with(|store| store.fingerprint(revision)).expect("it can be read");
@@ -523,6 +533,7 @@ mod tests {
                 for number in 0..20 {
                     put(&shared, number);
                 }
+
                 if revision == 0 {
                     let revision = shared.with(Store::revision);
                     let compaction = Op::Compaction(Compaction { revision });

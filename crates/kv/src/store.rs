@@ -22,6 +22,7 @@ pub(crate) mod lease;
 mod prefetch;
 pub(crate) mod proto_len;
 pub(crate) mod read;
+mod sorted;
 pub(crate) mod txn;
 
 /// How many compacted events a command frees for each of its changes. It is more than a change adds, so that the
@@ -43,8 +44,7 @@ const KEPT_BY_COMPACTED: u64 = 64 << 10;
 #[non_exhaustive]
 pub enum Level {
     /// The lowest level, without history: every revision but the latest counts as compacted.
-    #[doc(alias = "NoHistory")]
-    Latest = 0,
+    NoHistory = 0,
     /// As in etcd: revisions can be read and watched until they are compacted.
     #[default]
     History = 1,
@@ -154,7 +154,7 @@ impl Store {
 
     /// Raises the level. A lower level than the present one is ignored, because data of the present level may exist.
     pub fn raise(&mut self, level: Level) {
-        if self.level == Level::Latest && level > self.level {
+        if self.level == Level::NoHistory && level > self.level {
             self.forget_history(); // a member that was restored from an image has no history
         }
         if self.level < Level::ChangedRanges && level > self.level {
@@ -201,7 +201,7 @@ impl Store {
     /// The refusal of a command that has no effect.
     pub fn apply(&mut self, op: &Op, answer: Answer) -> Result<Reply, Refusal> {
         let needs_history = !matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_));
-        if self.level == Level::Latest && needs_history {
+        if self.level == Level::NoHistory && needs_history {
             return Err(Refusal::LevelTooLow);
         }
         self.alarms.allow(op)?;
@@ -226,7 +226,7 @@ impl Store {
             Op::Revoke(revoke) => Reply::Done(Write::new(self, answer).revoke(revoke.id)?),
         };
 
-        if self.level == Level::Latest {
+        if self.level == Level::NoHistory {
             self.keep_latest(self.table.size.history_bytes.saturating_sub(history_bytes));
         }
         let changes = (self.table.events.next() - events).clamp(1, MAX_PURGING_CHANGES);

@@ -23,7 +23,7 @@ mod events;
 pub(crate) mod name;
 mod older;
 pub(crate) mod order;
-pub(crate) mod pages;
+mod pages;
 pub(crate) mod version;
 mod versions;
 

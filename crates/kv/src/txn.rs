@@ -12,7 +12,7 @@
 //! attempt needs no further request:
 //!
 //! ```
-//! use oarlock_kv::{Answer, Reply, Store, pb::command::Op, txn::TxnRequest};
+//! use oarlock_kv::{Answer, Reply, Store, pb::{TxnRequest, command::Op}};
 //!
 //! let mut store = Store::default();
 //! let claim = |name: &str| Op::Txn(TxnRequest::put_if_absent("owner", name));
@@ -31,12 +31,13 @@
 
 use bytes::Bytes;
 
-use crate::pb::compare::{CompareTarget, TargetUnion};
+use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::request_op::Request;
 use crate::pb::response_op::Response;
-#[doc(no_inline)]
-pub use crate::pb::{Compare, RequestOp, TxnRequest, compare::CompareResult};
-use crate::pb::{DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, TxnResponse};
+use crate::pb::{
+    Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    TxnResponse,
+};
 use crate::{Reply, prefix_end};
 
 fn bytes(from: impl Into<Vec<u8>>) -> Bytes {
@@ -97,7 +98,7 @@ impl TxnRequest {
     /// list always holds.
     ///
     /// ```
-    /// use oarlock_kv::txn::{Compare, CompareResult::Equal, RequestOp, TxnRequest};
+    /// use oarlock_kv::pb::{Compare, RequestOp, TxnRequest, compare::CompareResult::Equal};
     /// use oarlock_kv::{Answer, Store, pb::command::Op};
     ///
     /// let mut store = Store::default();

@@ -9,6 +9,7 @@
 
 use std::cell::Cell;
 use std::marker::PhantomData;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub use ::log as facade;
 use facade::kv::Source;
@@ -70,25 +71,30 @@ impl Log for Scoped {
     }
 
     fn log(&self, record: &Record<'_>) {
-        let logger = facade::logger();
-        let Some(LogScope { host, group }) = CURRENT.get() else { return logger.log(record) };
-
-        let host_field = ("host", host);
-        let group_field = (group != 0).then_some(("group", group));
-        let fields: &[&dyn Source] = &[&host_field, &group_field, record.key_values()];
-        let mut scoped = record.to_builder();
-        scoped.key_values(&fields);
-
-        let text = record.args();
-        if group == 0 {
-            logger.log(&scoped.args(format_args!("host {host}: {text}")).build());
-        } else {
-            logger.log(&scoped.args(format_args!("host {host}, group {group}: {text}")).build());
-        }
+        // A logger may panic, as `eprintln!` does on a closed pipe. That costs only the line (O62).
+        drop(catch_unwind(AssertUnwindSafe(|| log_in_scope(record))));
     }
 
     fn flush(&self) {
         facade::logger().flush();
+    }
+}
+
+fn log_in_scope(record: &Record<'_>) {
+    let logger = facade::logger();
+    let Some(LogScope { host, group }) = CURRENT.get() else { return logger.log(record) };
+
+    let host_field = ("host", host);
+    let group_field = (group != 0).then_some(("group", group));
+    let fields: &[&dyn Source] = &[&host_field, &group_field, record.key_values()];
+    let mut scoped = record.to_builder();
+    scoped.key_values(&fields);
+
+    let text = record.args();
+    if group == 0 {
+        logger.log(&scoped.args(format_args!("host {host}: {text}")).build());
+    } else {
+        logger.log(&scoped.args(format_args!("host {host}, group {group}: {text}")).build());
     }
 }
 

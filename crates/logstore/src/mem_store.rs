@@ -172,12 +172,6 @@ impl MemStore {
         Self { inner: Arc::new(Mutex::new(fresh)) }
     }
 
-    /// The number of batches that a crash would lose now.
-    #[must_use]
-    pub fn unsynced_batches(&self) -> usize {
-        self.inner.lock().pending.len()
-    }
-
     /// The parts of the state that cost nothing to copy: the simulator asks for them with each message.
     #[doc(hidden)]
     #[must_use]

@@ -291,6 +291,12 @@ pub trait SnapshotStore: Send + Sync + 'static {
     /// # Errors
     /// An I/O failure. Snapshots removed before it stay removed.
     fn purge(&self, keep_from: u64) -> Result<(), SnapshotError>;
+
+    /// The snapshots that have vanished without a purge, and can be written again. A node asks once a second, and
+    /// replaces the one that it needs. The default finds none.
+    fn lost(&self) -> Vec<SnapshotId> {
+        Vec::new()
+    }
 }
 
 impl<S: SnapshotStore + ?Sized> SnapshotStore for Arc<S> {
@@ -311,6 +317,10 @@ impl<S: SnapshotStore + ?Sized> SnapshotStore for Arc<S> {
 
     fn purge(&self, keep_from: u64) -> Result<(), SnapshotError> {
         (**self).purge(keep_from)
+    }
+
+    fn lost(&self) -> Vec<SnapshotId> {
+        (**self).lost()
     }
 }
 

@@ -192,8 +192,7 @@ impl ChangeEntry {
     }
 
     /// The record of a single automatic change; `None` if this is not one.
-    #[must_use]
-    pub fn to_v1(&self) -> Option<ConfChange> {
+    fn to_v1(&self) -> Option<ConfChange> {
         match self.changes.as_slice() {
             [change] if self.transition == ConfChangeTransition::Auto => Some(ConfChange {
                 context: self.context(),
@@ -323,6 +322,7 @@ mod tests {
             )
             .proposed_by(proposal),
         ];
+
         for entry in entries {
             let (kind, data) = entry.encode();
             let simple = entry.changes.len() == 1 && entry.transition == ConfChangeTransition::Auto;
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founding_entry_carries_a_plain_member() {
+    fn a_bootstrap_entry_carries_a_plain_member() {
         let context = crate::change::context::json(&member(7, false)).into();
         let data =
             ConfChange { context, ..ConfChange::new(ConfChangeType::AddNode, 7) }.encode_to_vec();

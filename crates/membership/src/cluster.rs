@@ -7,7 +7,7 @@ use crate::{Configuration, ConfigurationError, Member};
 
 // rustdoc shows the methods of `Cluster` in the order of these modules.
 mod initial;
-pub use initial::{InitialError, UrlFault, check_peer_url, parse_initial_cluster};
+pub use initial::{InitialError, parse_initial_cluster};
 
 mod head;
 pub use head::HeadError;
@@ -55,8 +55,8 @@ pub struct Cluster {
     /// The levels are not part of a [`ClusterRecord`](crate::record::ClusterRecord): the head of a snapshot has its own
     /// field for them.
     pub(crate) levels: Levels,
-    /// See [`Cluster::birth`].
-    pub(crate) births: BTreeMap<u64, u64>,
+    /// See [`Cluster::directory_id`].
+    pub(crate) directory_ids: BTreeMap<u64, u64>,
     /// The profiles that are not empty, by member.
     pub(crate) profiles: BTreeMap<u64, Profile>,
     /// See [`Cluster::awaits_promotion`].

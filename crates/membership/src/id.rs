@@ -100,8 +100,8 @@ pub fn rescued_cluster_id(old: u64, epoch: u64) -> u64 {
     }
 }
 
-/// The id of a cluster that is founded from a backup: the first eight bytes of SHA-1 over a prefix, the id that the
-/// founders would have without one (8 bytes, big-endian), and the SHA-256 of the backup's content.
+/// The id of a cluster that is bootstrapped from a backup: the first eight bytes of SHA-1 over a prefix, the id that
+/// the founders would have without one (8 bytes, big-endian), and the SHA-256 of the backup's content.
 pub(crate) fn backup_id(founders: u64, content: &[u8; 32]) -> u64 {
     let mut hash = Sha1::new();
     hash.update(b"oarlock backup");
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn founders_with_different_backups_found_different_clusters() {
+    fn founders_with_different_backups_bootstrap_different_clusters() {
         let ids = [5, backup_id(5, &[0; 32]), backup_id(5, &[1; 32]), backup_id(6, &[0; 32])];
         for (position, id) in ids.iter().enumerate() {
             assert!(!ids[..position].contains(id), "{ids:x?}");

@@ -62,12 +62,12 @@ pub use configuration::{Configuration, ConfigurationError};
 mod cluster;
 pub use cluster::{
     Applied, AppliedEntry, ChangeError, ChangeRequest, Cluster, Disagreement, HeadError, History,
-    InitialError, JoinError, Levels, NotReady, ParseLevelsError, Profile, RescueProof, UrlFault,
-    check_peer_url, match_peers, parse_initial_cluster,
+    InitialError, JoinError, Levels, NotReady, ParseLevelsError, Profile, RescueProof, match_peers,
+    parse_initial_cluster,
 };
 
 mod url;
-pub use url::{is_unspecified, same_url, same_urls};
+pub use url::{UrlFault, UrlParts, check_peer_url, is_unspecified, same_url, same_urls};
 
 mod standalone;
 pub use standalone::{HardState, LogSpan, PlanError, StandalonePlan, Survivor, UncommittedTail};

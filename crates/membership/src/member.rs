@@ -65,7 +65,7 @@ impl Member {
     /// An initial member of a cluster that is being bootstrapped. Its id is derived from its URLs and the cluster's
     /// token.
     #[must_use]
-    pub fn founding<U: Into<String>>(
+    pub fn initial<U: Into<String>>(
         name: &str,
         peer_urls: impl IntoIterator<Item = U>,
         token: &str,
@@ -174,6 +174,7 @@ mod tests {
             client_urls: vec!["http://c:1".into()],
             ..Member::default()
         };
+
         for (member, json) in [
             (Member::default(), r#"{"id":0,"peerURLs":null}"#),
             (learner, r#"{"id":18446744073709551615,"peerURLs":["http://a:1"],"isLearner":true}"#),

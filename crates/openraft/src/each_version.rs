@@ -12,11 +12,20 @@ use super::raft::{LogIdOptionExt, RaftTypeConfig};
 use super::{LogStore, Meta, Of, RESTORES_SNAPSHOT, Started};
 use crate::codec::Types;
 use crate::open::Start;
-use crate::owner::discover;
+use crate::owner::collect_announced;
 use crate::snapshots::{Claim, Files};
 use crate::{Encoding, Error, Options};
 
 pub(super) type LogIdOf<C> = <Of<C> as Types>::LogId;
+
+/// openraft's `next_index`, which does not panic at the highest index. No log reaches that, so it follows all entries.
+pub(super) trait IndexAfter: LogIdOptionExt {
+    fn index_after(&self) -> u64 {
+        self.index().map_or(0, |index| index.saturating_add(1))
+    }
+}
+
+impl<T: LogIdOptionExt> IndexAfter for T {}
 
 impl<C: RaftTypeConfig> LogStore<C> {
     /// Creates the log of a new member in `dir`, at its first start. While the log is empty, the call can be repeated.
@@ -54,22 +63,23 @@ impl<C: RaftTypeConfig> LogStore<C> {
         mut machine: M,
         start: Start,
     ) -> Result<(Self, Started<M>), Error> {
-        let (applied, found) = discover(applied(&mut machine)).await;
+        let (applied, found) = collect_announced(applied(&mut machine)).await;
         let applied = applied?;
         let snapshots = found.snapshots;
         let reached =
             if applied.is_some() { applied.clone() } else { covered(&mut machine).await? };
         let log = options.start::<Of<C>>(dir, start, reached, snapshots.clone()).await?;
 
-        let first = log.last_purged()?.next_index();
-        if applied.next_index() < first {
+        let first = log.last_purged()?.index_after();
+        if applied.index_after() < first {
             let will_restore = RESTORES_SNAPSHOT && snapshots.is_none(); // `DiskSnapshots` has done so
-            if !will_restore || covered(&mut machine).await?.next_index() < first {
+            if !will_restore || covered(&mut machine).await?.index_after() < first {
                 return Err(Error::Compacted { first });
             }
         }
 
         if let Some(files) = snapshots {
+            files.require(applied.index_after());
             log.owner.claim(files, None).await?;
         }
         Ok(Self::started(log, machine))
@@ -128,7 +138,7 @@ pub(super) async fn check_installed<C: RaftTypeConfig>(
     meta: &Meta<C>,
 ) -> Result<(), Error> {
     let (applied, members) = machine.applied_state().await.map_err(Error::of_machine)?;
-    if applied.next_index() < meta.last_log_id.next_index() {
+    if applied.index_after() < meta.last_log_id.index_after() {
         return Err(Error::SnapshotNotReported { field: "last_log_id" });
     }
     if applied == meta.last_log_id && members.membership() != meta.last_membership.membership() {
@@ -143,10 +153,9 @@ pub(super) async fn check_installed<C: RaftTypeConfig>(
 /// Followers get the one on disk, so your own `get_current_snapshot` may return `None`. The wrapper dereferences to
 /// your state machine.
 ///
-/// **Give the wrapper itself to `Raft::new`, not `machine.clone()`**, which is the bare state machine, and saves no
-/// snapshot. The log then keeps its entries, and logs an error at each purge. But it cannot skip the purge after a
-/// leader's snapshot beyond its end, so such a follower is refused at its next start.
-#[derive(Debug)]
+/// Give `Raft::new` the wrapper or a clone of it, which has a clone of your state machine, and saves to the same
+/// directory. The bare state machine saves no snapshot, so the log then keeps its entries.
+#[derive(Clone, Debug)]
 pub struct DiskSnapshots<M> {
     pub(super) machine: M,
     pub(super) files: Arc<Files>,
@@ -157,22 +166,6 @@ pub struct DiskSnapshots<M> {
 pub struct DiskSnapshotBuilder<B> {
     pub(super) builder: B,
     pub(super) files: Arc<Files>,
-}
-
-impl<M: Clone> DiskSnapshots<M> {
-    /// A clone of the state machine inside. Its snapshots are not saved.
-    #[deprecated(
-        note = "returns the bare state machine, whose snapshots are not saved: give the wrapper itself to `Raft::new`, \
-                and use `(*machine).clone()` for a reader"
-    )]
-    #[allow(
-        clippy::should_implement_trait,
-        reason = "it warns of the call that `Deref` would allow"
-    )]
-    #[must_use]
-    pub fn clone(&self) -> M {
-        self.machine.clone()
-    }
 }
 
 impl<M> Deref for DiskSnapshots<M> {

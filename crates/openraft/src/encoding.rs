@@ -37,7 +37,7 @@ pub trait Encoding: 'static {
     fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Self::Error>;
 }
 
-/// JSON, the encoding of `LogStore::open`. It makes bytes up to four times as long, and holds no NaN, no map with byte
+/// JSON, which people can read. It makes bytes up to four times as long, and holds no NaN, no map with byte
 /// strings or structs as keys, and no entry of more than 127 levels.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Json;

@@ -30,6 +30,18 @@ pub enum Error {
         /// The last entry that was to be purged.
         index: u64,
     },
+    /// openraft has installed a leader's snapshot without the `DiskSnapshots` of the log. Nothing was purged.
+    #[error(
+        "no snapshot in {} covers entry {index}, so the log keeps its entries: give Raft::new the DiskSnapshots that \
+         was opened with the log, and not the state machine inside it. Then start again",
+        dir.display()
+    )]
+    SnapshotNotSaved {
+        /// The directory of the snapshots.
+        dir: PathBuf,
+        /// The last entry that was to be purged.
+        index: u64,
+    },
     /// After `install_snapshot`, the state machine's `applied_state` lacks the snapshot's log id or members.
     #[error(
         "the state machine has installed a snapshot, but its applied_state does not report that snapshot's {field}: \

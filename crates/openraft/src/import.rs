@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use oarlock_wal::{Batch, ImportPace, SnapshotMark};
 
-use super::each_version::{LogIdOf, applied, covered};
+use super::each_version::{IndexAfter, LogIdOf, applied, covered};
 use super::raft::storage::{RaftLogStorage, RaftStateMachine};
-use super::raft::{LogIdOptionExt, RaftLogReader, RaftTypeConfig};
+use super::raft::{RaftLogReader, RaftTypeConfig};
 use super::{LogStore, Of, read_vote};
 use crate::codec::{IMPORTING, Metadata, Types};
 use crate::log::{Log, TERM, position};
-use crate::owner::{Found, discover};
+use crate::owner::{Found, collect_announced};
 use crate::{Encoding, Error, Options};
 
 /// What a source says about itself.
@@ -57,14 +57,14 @@ impl<C: RaftTypeConfig> LogStore<C> {
         source: &mut impl RaftLogStorage<C>,
         machine: &mut impl RaftStateMachine<C>,
     ) -> Result<(), Error> {
-        let (applied, Found { snapshots, .. }) = discover(applied(machine)).await;
-        let (outline, Found { log: old_owner, .. }) = discover(Outline::of(source)).await;
+        let (applied, Found { snapshots, .. }) = collect_announced(applied(machine)).await;
+        let (outline, Found { log: old_owner, .. }) = collect_announced(Outline::of(source)).await;
         let dir = dir.into();
         let applied = applied?;
         let outline = outline?;
 
-        let mut first = outline.purged.next_index();
-        let end = outline.last.next_index();
+        let mut first = outline.purged.index_after();
+        let end = outline.last.index_after();
         if outline.vote.is_none() && first.max(end) > 1 {
             return Err(Error::Source(
                 "it has a leader's entries, but no vote; check where it reads the vote from. If the vote is lost, \
@@ -74,13 +74,13 @@ impl<C: RaftTypeConfig> LogStore<C> {
         }
 
         // Asking `DiskSnapshots` saves the state, which a refused import must not leave behind. So that comes last.
-        let starts_from_snapshot = snapshots.is_none() && applied.next_index() < first.max(1);
+        let starts_from_snapshot = snapshots.is_none() && applied.index_after() < first.max(1);
         let snapshot = if starts_from_snapshot { covered(machine).await? } else { None };
         let reader = &mut source.get_log_reader().await;
         for id in [&applied, &outline.committed, &snapshot] {
             check_reaches(reader, &outline, id.as_ref()).await?;
         }
-        if applied.next_index().max(snapshot.next_index()) < first {
+        if applied.index_after().max(snapshot.index_after()) < first {
             return Err(Error::Compacted { first });
         }
         if outline.vote.is_none() && first.max(end) == 0 {
@@ -103,7 +103,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
         }
 
         if let Some(files) = snapshots {
-            files.require(applied.next_index());
+            files.require(applied.index_after());
             log.owner.claim(files, old_owner).await?;
         }
         let saved = covered(machine).await?;
@@ -129,7 +129,7 @@ async fn check_reaches<C: RaftTypeConfig>(
     let index = id.index;
     let is_reached = match &outline.purged {
         Some(purged) if index <= purged.index => index < purged.index || id == purged,
-        _ if index >= outline.last.next_index() => false,
+        _ if index >= outline.last.index_after() => false,
         _ => {
             let entries = read(source, index..index + 1).await?;
             entries.first().is_some_and(|entry| Of::<C>::log_id(entry) == *id)

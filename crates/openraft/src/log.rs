@@ -5,12 +5,14 @@
 
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Once};
 
-use oarlock_wal::{Batch, Entry, Maintainer, SnapshotMark, Ticket, Wal};
-use parking_lot::RwLock;
+use oarlock_wal::{Batch, Entry, SnapshotMark, Ticket, Wal};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
 use crate::Error;
@@ -31,11 +33,26 @@ const MAX_UNFLUSHED: usize = 1024;
 /// The bytes that a checked request leaves free, since log ids and votes differ in length.
 const REQUEST_MARGIN: u64 = 1024;
 
-/// Runs `work`, which may wait for the disk, on tokio's blocking pool.
+/// Runs `work`, which may wait for the disk, on tokio's blocking pool, or on this thread if the pool gets none (O59).
 pub(crate) async fn blocking<R: Send + 'static>(
     work: impl FnOnce() -> Result<R, Error> + Send + 'static,
 ) -> Result<R, Error> {
-    spawn_blocking(work).await.map_err(io::Error::from)?
+    let (sender, result) = oneshot::channel();
+    let job = Arc::new(Mutex::new(Some(move || drop(sender.send(work())))));
+    let run_once = move || {
+        let job = job.lock().take();
+        if let Some(job) = job {
+            job();
+        }
+    };
+
+    // Without a thread, tokio panics, and leaves its copy in the queue. The first to take the job runs it.
+    let queued = run_once.clone();
+    match catch_unwind(AssertUnwindSafe(|| spawn_blocking(queued))) {
+        Ok(running) => running.await.map_err(io::Error::from)?,
+        Err(_) => run_once(),
+    }
+    result.await.map_err(io::Error::other)?
 }
 
 pub(crate) fn position(index: u64) -> u64 {
@@ -52,7 +69,6 @@ pub(crate) struct Log<T> {
     pub(crate) wal: Wal,
     /// The last position when the log was opened.
     opened_at: u64,
-    _maintainer: Maintainer,
     /// To the thread that waits for the syncs, and reports them in the order of the appends.
     flushes: SyncSender<(Ticket, Flushed)>,
     /// Keeps the ends of the log from moving between two calls of the WAL. Not held while waiting for a ticket.
@@ -76,7 +92,6 @@ impl<T: Types> Log<T> {
     pub(crate) fn new(wal: Wal, dir: &Path, codec: Codec<T>) -> Result<Self, Error> {
         let log = Self {
             flushes: spawn_flusher(wal.clone())?,
-            _maintainer: Maintainer::spawn(&wal)?,
             ends: RwLock::new(()),
             codec: Box::new(codec),
             owner: Owner::new(&wal, dir),
@@ -153,7 +168,7 @@ impl<T: Types> Log<T> {
         records.iter().map(|record| (self.codec().decode_entry)(&record.data)).collect()
     }
 
-    /// Writes the entries, and has `done` called when they are durable. Entries that are purged already are skipped.
+    /// Writes the entries, and has `done` called when they are durable. Those that are purged or stored are skipped.
     pub(crate) fn append(&self, entries: &[T::Entry], done: Flushed) -> Result<(), Error> {
         let mut records = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -189,18 +204,11 @@ impl<T: Types> Log<T> {
         let last_purged = self.last_purged()?.map_or(0, |id| position(T::index(&id)));
         records.retain(|record| record.index > last_purged);
 
-        if let Some(first) = records.first()
-            && let Some(committed) = self.committed_from(first.index)?
-        {
-            // Writing a committed entry again would remove those after it.
-            for record in records.iter().filter(|record| record.index <= committed) {
-                if self.id_of(record)? != self.id_at(record.index)? {
-                    return Err(Error::Committed { index: record.index - 1 });
-                }
-            }
-            records.retain(|record| record.index > committed);
-        }
+        records.drain(..self.count_held(&records)?);
         if let Some(first) = records.first() {
+            if self.committed_from(first.index)?.is_some() {
+                return Err(Error::Committed { index: first.index - 1 });
+            }
             self.continue_at(first.index)?;
         }
 
@@ -208,7 +216,7 @@ impl<T: Types> Log<T> {
         let mut rest = &records[..];
         loop {
             let (batch, later) = rest.split_at(self.wal.next_batch_len(rest));
-            let ticket = self.wal.append(&Batch::of(batch))?;
+            let ticket = self.wal.append_replacing(&Batch::of(batch))?;
             if later.is_empty() {
                 return Ok(ticket);
             }
@@ -216,16 +224,31 @@ impl<T: Types> Log<T> {
         }
     }
 
+    /// How many of the first `records` have log ids that the log holds. Writing one again would remove the entries
+    /// after it (R5).
+    fn count_held(&self, records: &[Entry]) -> Result<usize, Error> {
+        for (count, record) in records.iter().enumerate() {
+            // The first check keeps an ordinary append from decoding a record.
+            if record.index > self.wal.last_index() || !self.holds(&self.id_of(record)?)? {
+                return Ok(count);
+            }
+        }
+        Ok(records.len())
+    }
+
+    fn holds(&self, id: &T::LogId) -> Result<bool, Error> {
+        let at = position(T::index(id));
+        Ok(self.positions().contains(&at) && self.id_at(at)? == *id)
+    }
+
     /// The position of the last committed entry, if the log holds it at `first` or later (R5).
     fn committed_from(&self, first: u64) -> Result<Option<u64>, Error> {
-        let held = self.positions();
-        if first >= held.end {
+        if first >= self.positions().end {
             return Ok(None);
         }
         let Some(committed) = self.metadata()?.committed else { return Ok(None) };
         let at = position(T::index(&committed));
-        let is_held = first <= at && held.contains(&at) && self.id_at(at)? == committed;
-        Ok(is_held.then_some(at))
+        Ok((first <= at && self.holds(&committed)?).then_some(at))
     }
 
     /// The handle for a read from `position` on. Opening has not checked the older entries, and through a map an
@@ -269,7 +292,8 @@ impl<T: Types> Log<T> {
     }
 
     /// Whether a purge up to `last` is skipped, because the log holds that entry, and its `DiskSnapshots` has saved no
-    /// snapshot of it (R9). Any other purge must go on, or the log could not take the entries that follow.
+    /// snapshot of it (R9). Any other purge cannot be skipped, or the log could not take the entries that follow. It is
+    /// refused unless the state machine in that `DiskSnapshots` has the entry.
     pub(crate) fn skips_purge(&self, last: &T::LogId) -> Result<bool, Error> {
         let index = T::index(last);
         let Some(files) = self.owner.snapshots().filter(|files| !files.covers(index)) else {
@@ -277,17 +301,19 @@ impl<T: Types> Log<T> {
         };
 
         let ends = self.ends.read();
-        let is_held =
-            self.positions().contains(&position(index)) && self.id_at(position(index))? == *last;
+        let is_held = self.holds(last)?;
         drop(ends);
         if !is_held {
+            if index >= files.required() {
+                return Err(Error::SnapshotNotSaved { dir: files.dir.clone(), index });
+            }
             return Ok(false);
         }
 
         log::error!(
             "the log skips the purge up to entry {index}, and keeps growing, because no snapshot in {} covers that \
-             entry. Give Raft::new the DiskSnapshots that was opened with the log: machine.clone() returns only the \
-             state machine inside it, whose snapshots are not saved",
+             entry. Give Raft::new the DiskSnapshots that was opened with the log, and not the state machine inside \
+             it, whose snapshots are not saved",
             files.dir.display()
         );
         Ok(true)
@@ -309,9 +335,9 @@ impl<T: Types> Log<T> {
         }
         if self.is_unused()? {
             log::warn!(
-                "the log is empty, but the state machine has applied entry {}: if the log was lost, this member can \
-                 cost the cluster acknowledged writes. Remove it, and add it under a new id. LogStore::open_existing \
-                 refuses such a start",
+                "the log is empty, but Raft::new has got a state machine that has applied entry {}: if the log was \
+                 lost, this member can cost the cluster acknowledged writes. Remove it, and add it under a new id. \
+                 LogStore refuses such a start if it is opened with that state machine",
                 T::index(last)
             );
         }

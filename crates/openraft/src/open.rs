@@ -9,7 +9,7 @@ use oarlock_wal::{self as wal, RealVfs, Vfs};
 use crate::codec::{Codec, IMPORTING, Metadata, Types};
 use crate::log::{Log, blocking};
 use crate::snapshots::Files;
-use crate::{Encoding, Error, Json, MessagePack};
+use crate::{Encoding, Error, MessagePack};
 
 /// How to create, open or import a log.
 ///
@@ -100,7 +100,7 @@ impl<E: Encoding> Options<E> {
             let wal = options.open_or_create(&dir, IMPORTING)?;
             let codec = Codec::new::<E>();
             let stored = wal.metadata();
-            // `LogStore::open` may have created the empty log, with another encoding.
+            // An empty log in JSON is taken too, whichever encoding the import has.
             let is_blank = stored == BLANK_JSON || stored == blank_metadata(&codec)?;
             let is_empty = is_blank && wal.last_index() == 0;
             if stored != IMPORTING && !is_empty {
@@ -123,15 +123,6 @@ const BLANK_JSON: &str = r#"{"vote":null,"committed":null}"#;
 
 fn blank_metadata<T: Types>(codec: &Codec<T>) -> Result<Vec<u8>, Error> {
     (codec.encode_metadata)(&Metadata { vote: None, committed: None })
-}
-
-/// Opens the JSON log in `dir`, or creates one, without knowing the state machine.
-pub(crate) async fn open_or_create<T: Types>(
-    options: wal::Options,
-    dir: PathBuf,
-) -> Result<Arc<Log<T>>, Error> {
-    let must_exist = false;
-    blocking(move || open(&options, &dir, Codec::new::<Json>(), must_exist)).await
 }
 
 fn open<T: Types>(

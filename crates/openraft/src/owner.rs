@@ -32,7 +32,7 @@ tokio::task_local! {
 
 /// Awaits `call`. The opening calls take any state machine and source, so their types do not tell whether one is this
 /// crate's, or wraps it. Those of this crate [`announce`] themselves when they are called.
-pub(crate) async fn discover<R>(call: impl Future<Output = R>) -> (R, Found) {
+pub(crate) async fn collect_announced<R>(call: impl Future<Output = R>) -> (R, Found) {
     FOUND.scope(RefCell::default(), async { (call.await, FOUND.with(RefCell::take)) }).await
 }
 
@@ -88,9 +88,9 @@ impl Owner {
             let mut claim = files.claim.lock();
             let _lock = files.lock().map_err(|error| files.failed(error))?;
             owner.check(&files, source.as_deref())?;
-            write(&files, &format!("{0} {0} {1}", owner.id, owner.path))
-                .map_err(|error| files.failed(error))?;
-            *claim = Claim::Held { _lock };
+            let text = format!("{0} {0} {1}", owner.id, owner.path);
+            write(&files, &text).map_err(|error| files.failed(error))?;
+            *claim = Claim::Held { _lock, owner: text };
             *owner.claimed.lock() = Some(files.clone());
             Ok(())
         })
@@ -123,7 +123,7 @@ fn read(files: &Files) -> io::Result<String> {
 }
 
 /// Writes in place. A crash leaves the old id, the new one, or a damaged file, which the next start replaces.
-fn write(files: &Files, text: &str) -> io::Result<()> {
+pub(crate) fn write(files: &Files, text: &str) -> io::Result<()> {
     let path = files.dir.join(OWNER_FILE);
     let file = match files.disk.open(&path, Access::ReadWrite) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => files.disk.create_new(&path)?,

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 
 use crate::codec::{decode, round_trip};
 use crate::log::blocking;
+use crate::owner;
 use crate::{Error, MessagePack};
 
 /// Begins the content of a file: the name of the format, and its version.
@@ -85,6 +86,8 @@ pub(crate) enum Claim {
     None,
     Held {
         _lock: Box<dyn Lock>,
+        /// The text of the owner's file.
+        owner: String,
     },
     /// A build that outlasts `Raft::shutdown` must not take the lock from the next start.
     Closed,
@@ -103,6 +106,8 @@ pub(crate) struct Files {
     saved: AtomicU64,
     /// Held from the first save without a log. It tells a running group from a build that has outlasted its member.
     running: OnceLock<Box<dyn Lock>>,
+    /// Known from the first lock on.
+    place: OnceLock<snapshot::Place>,
 }
 
 impl Files {
@@ -115,6 +120,7 @@ impl Files {
             required: 0.into(),
             saved: 0.into(),
             running: OnceLock::new(),
+            place: OnceLock::new(),
         }))
     }
 
@@ -132,6 +138,7 @@ impl Files {
 
     pub(crate) fn lock(&self) -> io::Result<Box<dyn Lock>> {
         self.disk.create_dir_all(&self.dir)?;
+        self.place.get_or_init(|| snapshot::Place::of(&*self.disk, &self.dir));
         match self.disk.lock(&self.dir.join(".lock")) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(in_use()),
             locked => locked,
@@ -195,8 +202,26 @@ impl Files {
         self.running.get().is_some()
     }
 
+    /// Makes the directory again if it was deleted, with its lock and its owner (W22).
+    fn restore_dir(&self, claim: &mut Claim) -> io::Result<()> {
+        let Some(place) = self.place.get().filter(|_| !matches!(claim, Claim::Closed)) else {
+            return Ok(());
+        };
+        if !place.restore(&*self.disk)? {
+            return Ok(());
+        }
+
+        self.saved.store(0, SeqCst);
+        if let Claim::Held { _lock, owner } = claim {
+            *_lock = self.lock()?;
+            owner::write(self, owner)?;
+        }
+        Ok(())
+    }
+
     fn write(&self, next_index: u64, meta: &[u8], data: &[u8]) -> io::Result<()> {
-        let claim = self.claim.lock();
+        let mut claim = self.claim.lock();
+        self.restore_dir(&mut claim)?;
         let _lock = match *claim {
             Claim::None => Some(self.lock()?),
             Claim::Held { .. } => None,
@@ -231,7 +256,8 @@ impl Files {
     }
 
     fn read(&self) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
-        let _in_use = self.claim.lock();
+        let mut claim = self.claim.lock();
+        self.restore_dir(&mut claim)?;
         let store =
             snapshot::Options::new().vfs(self.disk.clone()).read_only(true).open(&self.dir)?;
         let Some(&newest) = store.list().first() else {

@@ -4,25 +4,23 @@ use std::fmt::Debug;
 use std::io;
 use std::marker::PhantomData;
 use std::ops::RangeBounds;
-use std::path::PathBuf;
 use std::sync::Arc;
 
-use oarlock_wal as wal;
 use openraft as raft;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
 use openraft::vote::{RaftLeaderId, RaftVote};
-use openraft::{LogIdOptionExt, LogState, RaftLogReader, RaftTypeConfig};
+use openraft::{LogState, RaftLogReader, RaftTypeConfig};
 
 use crate::Error;
 use crate::codec::Types;
 use crate::log::{Log, MAX_REPLICATION_BYTES, indexes};
-use crate::open::open_or_create;
 use crate::owner::announce;
 
 #[path = "each_version.rs"]
 mod each_version;
+use each_version::IndexAfter;
 pub use each_version::{DiskSnapshotBuilder, DiskSnapshots};
 
 #[path = "import.rs"]
@@ -84,16 +82,6 @@ pub struct LogStore<C> {
 impl<C: RaftTypeConfig> LogStore<C> {
     fn started<M>(log: Arc<Log<Of<C>>>, machine: M) -> (Self, M) {
         (Self { log }, machine)
-    }
-
-    /// Opens the [JSON](crate::Json) log in `dir`, or creates an empty one.
-    ///
-    /// # Errors
-    /// [`Error::Wal`] if the directory is in use or damaged, [`Error::Codec`] if it has another program's log.
-    /// [`Error::WrongEncoding`], [`Error::ImportUnfinished`].
-    #[deprecated(note = "takes a lost log for a new one: use `create` and `open_existing`")]
-    pub async fn open(options: wal::Options, dir: impl Into<PathBuf>) -> Result<Self, Error> {
-        open_or_create(options, dir.into()).await.map(|log| Self { log })
     }
 }
 
@@ -162,7 +150,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for LogStore<C> {
     }
 
     async fn truncate_after(&mut self, last: Option<LogIdOf<C>>) -> io::Result<()> {
-        Ok(self.log.run(move |log| log.truncate(last.next_index())).await?)
+        Ok(self.log.run(move |log| log.truncate(last.index_after())).await?)
     }
 
     async fn purge(&mut self, last: LogIdOf<C>) -> io::Result<()> {

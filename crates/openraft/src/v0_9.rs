@@ -3,10 +3,8 @@
 use std::fmt::Debug;
 use std::marker::PhantomData;
 use std::ops::RangeBounds;
-use std::path::PathBuf;
 use std::sync::Arc;
 
-use oarlock_wal as wal;
 use openraft_0_9 as raft;
 use openraft_0_9::entry::FromAppData;
 use openraft_0_9::storage::{LogFlushed, RaftLogStorage, RaftStateMachine};
@@ -19,8 +17,7 @@ use tokio::sync::watch;
 use crate::Error;
 use crate::codec::Types;
 use crate::log::{Log, MAX_REPLICATION_BYTES, indexes};
-use crate::open::open_or_create;
-use crate::owner::{Owner, announce, discover};
+use crate::owner::announce;
 
 #[path = "each_version.rs"]
 mod each_version;
@@ -92,37 +89,18 @@ pub struct LogStore<C> {
 pub struct Watched<M> {
     machine: M,
     applied: watch::Sender<Option<u64>>,
-    /// A log of [`LogStore::open`], which cannot ask `machine` for its snapshots. It claims them in `Raft::new`.
-    late_owner: Option<Arc<Owner>>,
 }
 
 impl<C: RaftTypeConfig> LogStore<C> {
     fn started<M>(log: Arc<Log<Of<C>>>, machine: M) -> (Self, Watched<M>) {
         let (applied, receiver) = watch::channel(None);
-        (Self { log, applied: Some(receiver) }, Watched { machine, applied, late_owner: None })
+        (Self { log, applied: Some(receiver) }, Watched { machine, applied })
     }
 
     /// Whether the [`Watched`] was never called. openraft then runs another state machine, and a wait would not end.
     fn is_machine_unused(&self) -> bool {
         let applied = self.applied.as_ref().map(watch::Receiver::borrow);
         applied.is_some_and(|applied| applied.is_none() && !applied.has_changed())
-    }
-
-    /// Opens the [JSON](crate::Json) log in `dir`, or creates an empty one.
-    ///
-    /// # Errors
-    /// [`Error::Wal`] if the directory is in use or damaged, [`Error::Codec`] if it has another program's log.
-    /// [`Error::WrongEncoding`], [`Error::ImportUnfinished`].
-    #[deprecated(note = "takes a lost log for a new one: use `create` and `open_existing`")]
-    pub async fn open<M>(
-        options: wal::Options,
-        dir: impl Into<PathBuf>,
-        machine: M,
-    ) -> Result<(Self, Watched<M>), Error> {
-        let log = open_or_create(options, dir.into()).await?;
-        let (store, mut machine) = Self::started(log, machine);
-        machine.late_owner = Some(store.log.owner.clone());
-        Ok((store, machine))
     }
 
     /// Lets purges go ahead of the state machine and of its [`DiskSnapshots`], so that a crash can lose entries. Only
@@ -241,13 +219,7 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C>> RaftStateMachine<C> for Watched<
     type SnapshotBuilder = M::SnapshotBuilder;
 
     async fn applied_state(&mut self) -> StorageResult<C, Applied<C>> {
-        let (state, inner) = discover(self.machine.applied_state()).await;
-        let state = state?;
-        if let (Some(owner), Some(files)) = (&self.late_owner, &inner.snapshots) {
-            owner.claim(files.clone(), None).await.map_err(StorageIOError::read_state_machine)?;
-            self.late_owner = None;
-        }
-        announce(|found| *found = inner);
+        let state = self.machine.applied_state().await?;
         self.applied.send_replace(state.0.index());
         Ok(state)
     }

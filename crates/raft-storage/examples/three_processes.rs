@@ -109,22 +109,23 @@ struct Member {
 impl Member {
     /// Opens the storage, and applies what it knows to be committed. `urls` are those of the members 1, 2 and 3.
     fn open(dir: &Path, id: u64, urls: &[String], is_new: bool) -> Result<Self> {
-        let mut config = Config {
+        let config = Config {
             pre_vote: true,
             check_quorum: true,
             max_size_per_msg: 1 << 20,
             ..Config::new(id)
         };
-        let (storage, snapshot) = if is_new {
-            DiskStorage::create(dir, &mut config)?
+        let opened = if is_new {
+            DiskStorage::create(dir, id)?
         } else {
-            DiskStorage::open_existing(dir, &mut config)?
+            DiskStorage::open_existing(dir, id)?
         };
         if FOUNDERS.contains(&id) {
-            storage.initialize((FOUNDERS.to_vec(), vec![]))?;
+            opened.initialize((FOUNDERS.to_vec(), vec![]))?;
         }
 
-        let raw = RawNode::new(&config, storage, &slog::Logger::root(slog::Discard, slog::o!()))?;
+        let (raw, snapshot) =
+            opened.start(&config, &slog::Logger::root(slog::Discard, slog::o!()))?;
         let mut member = Self { raw, words: BTreeSet::new(), cluster: Cluster::new(CLUSTER) };
         for founder in FOUNDERS {
             member.cluster.apply(&Change::AddVoter(described(founder, urls)))?;

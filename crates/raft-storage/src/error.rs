@@ -24,14 +24,23 @@ pub enum Error {
     OtherMember {
         /// The id with which the directory was created.
         owner: u64,
-        /// `Config::id`.
+        /// The id that was given, to the opening call or as `Config::id`.
         given: u64,
     },
-    /// The directory has no log, although this is a restart, there are snapshots, or entries are applied.
+    /// The directory has no log, although this is a restart, or there are snapshots.
     LogMissing {
         /// The directory that was opened.
         dir: PathBuf,
     },
+    /// The state machine has applied entries, although the storage was created for a new member.
+    NotNew {
+        /// The directory that was given to `create`.
+        dir: PathBuf,
+        /// `Config::applied`.
+        applied: u64,
+    },
+    /// raft-rs has refused its `Config`, or the first state of your own `Storage`.
+    Config(raft::Error),
     /// An index that should be applied or committed lies beyond the log.
     BeyondLog {
         /// The index that was given.
@@ -95,6 +104,18 @@ pub enum Error {
         /// The index of that entry.
         index: u64,
     },
+    /// The log has another entry with this index and term, which Raft never replaces. Nothing was written.
+    Occupied {
+        /// The index of that entry.
+        index: u64,
+    },
+    /// The call repeats one of an earlier term, whose entries a later leader has replaced. Nothing was written.
+    Stale {
+        /// The term of the given hard state.
+        term: u64,
+        /// The stored term.
+        stored: u64,
+    },
     /// The members at this index are not known, because the log was imported with a later applied index.
     MembersUnknown {
         /// The index that was given.
@@ -130,6 +151,15 @@ impl fmt::Display for Error {
                  it under a new id",
                 dir.display()
             ),
+            Self::NotNew { dir, applied } => write!(
+                f,
+                "the state machine has applied index {applied}, but create has made a new log for it: delete {}. Then \
+                 correct the path, and call open_existing. If the member has only ever run on another store, call \
+                 import; that store is stale once it has run on this one. If its log is lost, remove the member, move \
+                 its state aside, and add it under a new id",
+                dir.join("wal").display()
+            ),
+            Self::Config(error) => write!(f, "raft-rs cannot build the node: {error}"),
             Self::BeyondLog { index, last } => write!(
                 f,
                 "index {index} is given as applied or committed, but the log ends at {last}: check that index, and \
@@ -154,20 +184,21 @@ impl fmt::Display for Error {
             Self::NoConfChange { index } => write!(
                 f,
                 "the log has no conf change at index {index}: give set_conf_state the index of the entry that you \
-                 have just applied"
+                 have just applied. Name the first members on the Opened storage, before its start"
             ),
             Self::NoInitialConfState { index } => write!(
                 f,
                 "this member does not know the members before the conf change at index {index}, because the log \
-                 that it got does not name the first ones: call set_conf_state(0, ..) with them, as they did, and \
-                 start again"
+                 that it got does not name the first ones: open the storage again, and call \
+                 Opened::set_conf_state(0, ..) with them before its start"
             ),
             Self::SnapshotOutOfDate { index, lowest } => write!(
                 f,
                 "a snapshot at index {index} is out of date: the storage needs one at {lowest} or later. If \
                  apply_snapshot got it from a Ready, call persist with that Ready instead. If it only names the \
-                 first members, call initialize instead. To make a survivor a cluster of its own, apply all entries of \
-                 its log, and give a snapshot at the last one. Otherwise you can go on without this one"
+                 first members, call initialize before the start instead. To make a survivor a cluster of its own, \
+                 apply all entries of its log, give a snapshot at the last one, and open the storage again. Otherwise \
+                 you can go on without this one"
             ),
             Self::NotCovered { index } => write!(
                 f,
@@ -193,6 +224,16 @@ impl fmt::Display for Error {
             Self::Committed { index } => write!(
                 f,
                 "entry {index} is committed, and cannot be removed or replaced: store only what Raft hands out"
+            ),
+            Self::Occupied { index } => write!(
+                f,
+                "the log has another entry {index} of the same term, which may be acknowledged: store only what Raft \
+                 hands out"
+            ),
+            Self::Stale { term, stored } => write!(
+                f,
+                "these entries come with term {term}, but the stored term is {stored}: store each Ready once, and in \
+                 order"
             ),
             Self::MembersUnknown { index } => write!(
                 f,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::path::Path;
 
-use oarlock_wal::{self as wal, Batch, EntryId, ImportPace, Maintainer, SnapshotMark, Wal};
+use oarlock_wal::{self as wal, Batch, EntryId, ImportPace, SnapshotMark, Wal};
 use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 use raft::eraftpb::{ConfState, HardState, Snapshot};
 use raft::{Config, GetEntriesContext, Storage, StorageError};
@@ -67,7 +67,6 @@ impl Options {
         let plan = Plan::new(source, config.applied, members, snapshot)?;
 
         let log = self.unused_log(dir, config.id, IMPORTING)?;
-        let _maintainer = self.has_maintainer.then(|| Maintainer::spawn(&log)).transpose()?;
         begin(&log, dir, plan.base)?;
         let changes = copy_entries(source, &log, plan.outline.last)?;
 

@@ -7,16 +7,14 @@
 //! # let dir = tempfile::tempdir()?;
 //! # let logger = slog::Logger::root(slog::Discard, slog::o!());
 //! use oarlock_raft_storage::DiskStorage;
-//! use raft::{Config, RawNode};
 //!
-//! let mut config = Config::new(1);
-//! let (storage, snapshot) = DiskStorage::create(&dir, &mut config)?; // `open_existing` at every later start
-//! storage.initialize((vec![1], vec![]))?; // the first voters and learners; does nothing at a restart
-//! let mut node = RawNode::new(&config, storage.clone(), &logger)?;
+//! let opened = DiskStorage::create(&dir, 1)?; // `open_existing` at every later start
+//! opened.initialize((vec![1], vec![]))?; // the first voters and learners; does nothing at a restart
+//! let (mut node, snapshot) = opened.start(&raft::Config::new(1), &logger)?; // restore your state from a snapshot
 //!
 //! node.campaign()?;
 //! let ready = node.ready();
-//! storage.persist(&ready)?; // its snapshot, entries and hard state are durable from here on
+//! node.store().persist(&ready)?; // its snapshot, entries and hard state are durable from here on
 //! node.advance(ready);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
@@ -46,6 +44,9 @@ pub use open::Options;
 mod read;
 
 mod snapshots;
+
+mod start;
+pub use start::Opened;
 
 mod storage;
 pub use storage::DiskStorage;

@@ -1,6 +1,7 @@
 //! The log's metadata, which holds all but entries and the hard state. See `docs/internals/formats/wal.md`.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
 
 use oarlock_wal::EntryId;
 use raft::eraftpb::ConfState;
@@ -31,16 +32,34 @@ impl Metadata {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
+        self.encode_confs(self.confs.iter())
+    }
+
+    /// The bytes of this metadata with `conf` as the configuration at `index`.
+    pub(crate) fn encode_with(&self, index: u64, conf: &ConfState) -> Vec<u8> {
+        let earlier = self.confs.range(..index);
+        let later = self.confs.range((Excluded(index), Unbounded));
+        self.encode_confs(earlier.chain([(&index, conf)]).chain(later))
+    }
+
+    fn encode_confs<'a>(&self, confs: impl Iterator<Item = (&'a u64, &'a ConfState)>) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let mut put = |words: &[u64]| {
+            for word in words {
+                bytes.extend_from_slice(&word.to_le_bytes());
+            }
+        };
+
         let EntryId { index, term } = self.snapshot.unwrap_or_default();
-        let mut words = vec![MAGIC, self.member, self.empty_at, index, term];
-        for (index, conf) in &self.confs {
-            words.extend([*index, conf.auto_leave.into()]);
+        put(&[MAGIC, self.member, self.empty_at, index, term]);
+        for (index, conf) in confs {
+            put(&[*index, conf.auto_leave.into()]);
             for ids in [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next] {
-                words.push(ids.len() as u64);
-                words.extend(ids);
+                put(&[ids.len() as u64]);
+                put(ids);
             }
         }
-        words.into_iter().flat_map(u64::to_le_bytes).collect()
+        bytes
     }
 
     /// `None` if this version of this crate did not write the bytes.

@@ -68,8 +68,9 @@ impl Storage for DiskStorage {
         Ok(self.log().last_index())
     }
 
-    /// The stored snapshot, if it is new enough and names the member `to`; 0 stands for any member. Otherwise it is
-    /// temporarily unavailable, and [`needs_snapshot`](Self::needs_snapshot) becomes true.
+    /// The stored snapshot, if it is new enough and names the member `to`. Otherwise it is temporarily unavailable, and
+    /// [`needs_snapshot`](Self::needs_snapshot) becomes true. The member 0 is no follower: any snapshot will do for it,
+    /// and it asks for no new one.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         Ok(self
             .snapshot_for(request_index, to)

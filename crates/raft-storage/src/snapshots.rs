@@ -72,6 +72,17 @@ impl DiskStorage {
         request.index <= applied && !is_creating
     }
 
+    /// The newest snapshot, with its data, if one is stored. Asking does not make
+    /// [`needs_snapshot`](Self::needs_snapshot) true.
+    ///
+    /// # Errors
+    /// [`Error::Snapshot`] and [`Error::Io`] if its file is damaged.
+    pub fn stored_snapshot(&self) -> Result<Option<Snapshot>, Error> {
+        let state = self.state(); // keeps a newer snapshot from removing the file
+        let Some(id) = state.metadata.snapshot else { return Ok(None) };
+        self.read_snapshot(id, state.conf_at(id.index)?).map(Some)
+    }
+
     /// Stores `data`, your state machine after the entry `index`, durably. It replaces the previous snapshot, goes to
     /// followers that need one, and is returned at a start once the log is compacted. Another thread may
     /// make this call while the ready loop goes on. If a snapshot of the leader overtakes it, ignore the error
@@ -252,6 +263,10 @@ impl DiskStorage {
                     "cannot send the snapshot at {id}, so a new one is needed: {error:?}"
                 ),
             }
+        }
+
+        if to == 0 {
+            return None; // only the program itself has looked
         }
 
         let mut state = self.state();

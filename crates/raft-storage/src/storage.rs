@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use oarlock_wal::snapshot::SnapshotStore;
-use oarlock_wal::{self as wal, Batch, Maintainer, SnapshotMark, Wal};
+use oarlock_wal::{self as wal, Batch, SnapshotMark, Wal};
 use raft::Ready;
 use raft::eraftpb::{ConfState, Entry, HardState, MessageType};
 
@@ -17,7 +17,9 @@ use crate::{Error, entry};
 /// # Order of calls
 ///
 /// 1. [`create`](Self::create) or [`import`](Self::import) it once, and [`open_existing`](Self::open_existing) at every
-///    later start. On the first members of a new cluster, [`initialize`](Self::initialize) it.
+///    later start. On the first members of a new cluster, [`initialize`](crate::Opened::initialize) the result. Then
+///    [`start`](crate::Opened::start) the node, whose `store()` is this storage. Build no second node on it: to
+///    restart, drop both, and open the directory again.
 /// 2. For each `Ready`, call [`persist`](Self::persist) before you send its persisted messages or apply its snapshot.
 /// 3. After each conf change, call [`set_conf_state`](Self::set_conf_state) before you record the entry as applied.
 /// 4. Now and then, and when it [`needs_snapshot`](Self::needs_snapshot), call
@@ -31,11 +33,17 @@ pub struct DiskStorage(Arc<Shared>);
 struct Shared {
     log: Wal,
     snapshots: SnapshotStore,
-    _maintainer: Option<Maintainer>,
     /// Held while the log is appended to, but not during a sync.
     state: Mutex<State>,
     /// Held throughout [`DiskStorage::create_snapshot`], and taken before `state`.
     creating: Mutex<()>,
+}
+
+/// Whether raft-rs has read its first state from the storage.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Phase {
+    Opened,
+    Started,
 }
 
 #[derive(Debug)]
@@ -44,7 +52,7 @@ pub(crate) struct State {
     pub(crate) metadata: Metadata,
     /// The indexes of the conf changes in the log.
     pub(crate) changes: BTreeSet<u64>,
-    /// As in the log, unless the opening has raised the term or the commit index.
+    /// As in the log, unless the start has raised the term or the commit index.
     pub(crate) hard_state: wal::HardState,
     /// The commit index of [`DiskStorage::set_hardstate`] that waits for the next write, or 0.
     pub(crate) deferred_commit: u64,
@@ -102,31 +110,17 @@ impl State {
 }
 
 impl DiskStorage {
-    pub(crate) fn assemble(
-        log: Wal,
-        snapshots: SnapshotStore,
-        maintainer: Option<Maintainer>,
-        state: State,
-    ) -> Self {
+    pub(crate) fn assemble(log: Wal, snapshots: SnapshotStore, state: State) -> Self {
         Self(Arc::new(Shared {
             log,
             snapshots,
-            _maintainer: maintainer,
             state: Mutex::new(state),
             creating: Mutex::new(()),
         }))
     }
 
-    /// Names the first voters and learners of a new cluster, durably. Every one of them makes the same call. A member
-    /// that is added later does not, and gets a snapshot from the leader. It does nothing if the storage is not empty,
-    /// so call it at every start.
-    ///
-    /// The log then begins after index 1, in term 1. That makes raft-rs send a snapshot to a later member, which could
-    /// not learn the first members from the entries.
-    ///
-    /// # Errors
-    /// [`Error::Log`].
-    pub fn initialize(&self, members: impl Into<ConfState>) -> Result<(), Error> {
+    /// See [`Opened::initialize`](crate::Opened::initialize).
+    pub(crate) fn initialize(&self, conf: ConfState) -> Result<(), Error> {
         let mut state = self.state();
         if !state.metadata.confs.is_empty()
             || self.log().last_index() > 0
@@ -135,13 +129,11 @@ impl DiskStorage {
             return Ok(());
         }
 
-        let conf: ConfState = members.into();
         let hard_state = wal::HardState::new(1, 0, 1);
         let metadata =
-            Metadata { empty_at: 1, confs: [(1, conf.clone())].into(), ..state.metadata.clone() };
+            Metadata { empty_at: 1, confs: [(1, conf)].into(), ..state.metadata.clone() };
         let batch = Batch::install(SnapshotMark::new(1, 1, "")).with_hard_state(hard_state);
         self.write_metadata(&mut state, metadata, batch)?;
-        state.conf = conf;
         self.sync(state)
     }
 
@@ -192,7 +184,8 @@ impl DiskStorage {
     /// the vote and the commit index do not go back.
     ///
     /// # Errors
-    /// [`Error::Committed`] if an entry differs from one that is known to be committed.
+    /// [`Error::Committed`] if an entry differs from one that is known to be committed, and [`Error::Occupied`] if
+    /// from one of the same term. [`Error::Stale`] if new entries come with a hard state of an earlier term.
     /// [`Error::BeyondLog`] if the commit index lies beyond the entries. [`Error::Log`] for entries that leave a gap,
     /// replace compacted ones or exceed a segment, and if the disk is full or fails.
     pub fn save(&self, entries: &[Entry], hard_state: Option<&HardState>) -> Result<(), Error> {
@@ -204,6 +197,11 @@ impl DiskStorage {
         let deferred_commit = std::mem::take(&mut state.deferred_commit);
         let has_new_term = hard_state.is_some_and(|given| given.term > before.term);
         let mut rest = self.without_repeated(&records, state.committed(), has_new_term)?;
+        if let Some(given) = hard_state.filter(|given| given.term < before.term && !rest.is_empty())
+        {
+            return Err(Error::Stale { term: given.term, stored: before.term });
+        }
+
         let last = rest.last().map_or_else(|| self.log().last_index(), |last| last.index);
         let wanted = hard_state_to_write(before, hard_state, deferred_commit, last)?;
 
@@ -213,7 +211,7 @@ impl DiskStorage {
             let last = batch.last().map_or(u64::MAX, |last| last.index);
             let hard_state =
                 wanted.map(|wanted| wal::HardState { commit: wanted.commit.min(last), ..wanted });
-            let _ = self.log().append(&Batch { hard_state, ..Batch::of(batch) })?;
+            let _ = self.log().append_replacing(&Batch { hard_state, ..Batch::of(batch) })?;
 
             state.hard_state = hard_state.unwrap_or(state.hard_state);
             state.track_changes(batch);
@@ -248,14 +246,15 @@ impl DiskStorage {
                 return Err(wal::Error::Gap { index, lowest: next, next }.into());
             }
 
-            let is_stored = index <= last
-                && self.log().term(index)? == record.term
-                && self.log().entry(index)? == *record;
-            if is_stored {
+            let has_same_term = index <= last && self.log().term(index)? == record.term;
+            if has_same_term && self.log().entry(index)? == *record {
                 continue;
             }
             if index <= committed {
                 return Err(Error::Committed { index });
+            }
+            if has_same_term {
+                return Err(Error::Occupied { index });
             }
             return Ok(&records[at..]);
         }
@@ -325,17 +324,26 @@ impl DiskStorage {
     /// Stores the result of `RawNode::apply_conf_change` for the entry `index`, durably. Call it for every conf change,
     /// before you record the entry as applied. If you refuse the change, store the configuration that stays.
     ///
-    /// While the log has no conf change, `index` may also be the one before its first entry. On an empty storage,
-    /// index 0 has the effect of `MemStorage::initialize_with_conf_state`; prefer [`initialize`](Self::initialize).
-    ///
     /// # Errors
     /// [`Error::NoConfChange`], [`Error::NoInitialConfState`], [`Error::Log`].
     pub fn set_conf_state(&self, index: u64, conf: &ConfState) -> Result<(), Error> {
+        self.store_conf_state(index, conf, Phase::Started)
+    }
+
+    pub(crate) fn store_conf_state(
+        &self,
+        index: u64,
+        conf: &ConfState,
+        phase: Phase,
+    ) -> Result<(), Error> {
         let mut state = self.state();
         let confs = &state.metadata.confs;
         // Without a stored configuration, no conf change was compacted, so the first members hold at the beginning.
         let index = if confs.is_empty() { index.max(self.base()) } else { index };
-        let is_first = index == self.base() && (state.changes.is_empty() || confs.is_empty());
+        // A node that has started would not learn of them, and would apply conf changes to other members (R3).
+        let is_first = phase == Phase::Opened
+            && index == self.base()
+            && (state.changes.is_empty() || confs.is_empty());
 
         if !is_first && !state.changes.contains(&index) {
             // A loop may name its first members at every start, or apply entries that a snapshot has replaced since.
@@ -348,9 +356,10 @@ impl DiskStorage {
         }
 
         if confs.get(&index) != Some(conf) {
-            let mut metadata = state.metadata.clone();
-            metadata.confs.insert(index, conf.clone());
-            self.write_metadata(&mut state, metadata, Batch::default())?;
+            // A copy of the metadata would cost allocations for each configuration since the last compaction.
+            let bytes = state.metadata.encode_with(index, conf);
+            let _ = self.log().append(&Batch::default().with_metadata(bytes))?;
+            state.metadata.confs.insert(index, conf.clone());
         }
         state.conf = conf.clone();
         self.sync(state)

@@ -43,6 +43,10 @@ impl StateMachine for Counter {
         self.0 = u64::from_be_bytes(bytes.as_slice().try_into()?);
         Ok(())
     }
+
+    fn applied_index(&self) -> u64 {
+        0 // the state is in memory, so each start builds it anew
+    }
 }
 
 impl SnapshotView for Counter {

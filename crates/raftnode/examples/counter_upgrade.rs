@@ -76,6 +76,10 @@ impl StateMachine for Counter {
         self.resets = u64::from_be_bytes(resets);
         Ok(())
     }
+
+    fn applied_index(&self) -> u64 {
+        0 // the state is in memory, so each start builds it anew
+    }
 }
 
 impl SnapshotView for Counter {

@@ -98,6 +98,10 @@ impl StateMachine for Machine {
         let size = self.store.with(Store::size);
         size.live_bytes + size.history_bytes
     }
+
+    fn applied_index(&self) -> u64 {
+        0 // the state is in memory, so each start builds it anew
+    }
 }
 
 struct Image(SharedImage);

@@ -55,7 +55,7 @@ impl<L: LogStore> Member<L> {
             core: Core::new(&config, &recovered, view)?,
             log,
             held: Held::default(),
-            window: recovered.window,
+            window: recovered.window.clone(),
             last_proposal: ProposalId::new(recovered.id, recovered.incarnation, 0),
             outbox: Vec::new(),
             lines: Vec::new(),

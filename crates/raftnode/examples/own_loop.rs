@@ -91,6 +91,7 @@ fn start(
     let network = MemNetwork::new(1);
     let transport = Arc::new(network.endpoint(recovered.identity()));
     let config = Config::new().heartbeat_interval(Duration::from_millis(10)).snapshot_count(100);
+    let config = config.founding_delay(Duration::ZERO); // no earlier cluster can be in this memory
     let builder = NodeBuilder::new(config, recovered, Box::new(log), Arc::new(snapshots));
 
     // The store knows the last applied index, so nothing is applied to it twice.

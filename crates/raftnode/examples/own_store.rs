@@ -177,9 +177,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let cluster = Cluster::from_initial("token", &[("a", ["http://127.0.0.1:2380"])])?;
     let id = cluster.member_by_name("a").ok_or("a is not listed")?.id;
 
-    let founded = boot(&mut store, &snapshots, &Boot::New { id, cluster })?;
+    let bootstrapped = boot(&mut store, &snapshots, &Boot::New { id, cluster })?;
     let restarted = boot(&mut MapStore::open(store.disk)?, &snapshots, &Boot::Restart)?;
-    assert_eq!((restarted.id, restarted.last_index), (id, founded.last_index));
+    assert_eq!((restarted.id, restarted.last_index), (id, bootstrapped.last_index));
     println!(
         "the store passes the suite, and a member was booted from it before and after a crash"
     );

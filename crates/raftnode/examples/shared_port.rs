@@ -39,6 +39,10 @@ impl StateMachine for Visits {
         self.0 = io::read_to_string(content)?.parse()?;
         Ok(())
     }
+
+    fn applied_index(&self) -> u64 {
+        0 // the state is in memory, so each start builds it anew
+    }
 }
 
 impl SnapshotView for Visits {
@@ -100,7 +104,7 @@ async fn free_addresses() -> io::Result<[SocketAddr; 2]> {
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
-    let patience = Duration::from_secs(30);
+    let max_wait = Duration::from_secs(30);
     let inner = free_addresses().await?;
     let public = [open_port(inner[0]).await?, open_port(inner[1]).await?];
     let urls = public.map(|address| format!("http://{address}"));
@@ -121,7 +125,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let list = urls.clone();
     let second =
         on_thread(move || member.start(&list, StartMode::Plain, Visits::default())).await??;
-    second.until_voter(second.id(), patience).await?;
+    second.until_voter(second.id(), max_wait).await?;
     assert_eq!(second.propose("visit").await?.output, 42);
 
     let mut client = TcpStream::connect(public[0]).await?;
@@ -132,7 +136,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
 
     // The first member loses its directory. Its list names no peer, but it hears the second one dial.
     first.request_shutdown(Duration::ZERO).await?;
-    let member = setup(0, "empty").founding_delay(patience);
+    let member = setup(0, "empty").founding_delay(max_wait);
     let list = urls.clone();
     let wiped =
         on_thread(move || member.start(&list[..1], StartMode::Plain, Visits::default())).await?;

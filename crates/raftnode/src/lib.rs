@@ -37,6 +37,10 @@ pub use waiter::Pending;
 
 pub mod sessions;
 
+// Shared with the crates above. No stable API.
+#[doc(hidden)]
+pub use oarlock_logstore::chain;
+
 #[cfg(feature = "wal")]
 mod setup;
 #[cfg(feature = "wal")]
@@ -57,24 +61,15 @@ pub use oarlock_logstore::SnapshotId;
 pub use oarlock_membership::Levels;
 pub use oarlock_wire::levels;
 
-// Earlier releases had these names at the root, so they stay there.
-#[doc(hidden)]
-pub use {
-    self::core::{Fetch, LogView, SnapshotWish},
-    apply::*,
-    error::*,
-    requests::*,
-    status::*,
-    storage::*,
-    wire::{AttributeUpdate, ComparisonStep, Payload, Verdict, Window, WindowError},
-};
-
 /// Why a request or a start has failed. The errors of proposals and reads are at the crate's root.
 pub mod error {
     pub use oarlock_core::{
         AskError, Busy, ChangeMembersError, ConfigError, HeldBack, LevelError, NodeError,
         StartError, TransferError, Unknown, WaitError,
     };
+
+    #[cfg(feature = "wal")]
+    pub use oarlock_admission::setup::NoRepair;
 
     pub use crate::waiter::Abandoned;
 }
@@ -139,7 +134,7 @@ pub mod bootstrap {
     #[cfg(feature = "wal")]
     #[doc(hidden)]
     pub use oarlock_admission::setup::NoState;
-    pub use oarlock_admission::{Survey, SurveyError, ask_members, ask_members_with};
+    pub use oarlock_admission::{Survey, SurveyError, ask_members_with};
     #[doc(alias("startNode", "restartNode"))]
     pub use oarlock_core::bootstrap::Boot;
     #[doc(alias("bootstrap", "readWAL"))]
@@ -147,15 +142,27 @@ pub mod bootstrap {
     #[doc(alias("restartAsStandaloneNode", "createConfigChangeEnts", "force_new_cluster"))]
     pub use oarlock_core::bootstrap::plan_standalone;
     pub use oarlock_core::bootstrap::{
-        Admission, Answer, BootError, Decision, FieldChanged, Metadata, MetadataError, Place,
-        Recovered, Remedy, Standalone, Unwelcome, Verdict, boot_or_restart, check_welcome,
-        forget_promises, found_from_backup, found_from_state, is_initialised,
-        plan_standalone_with_data, record_own_data, record_verdict,
+        Admission, Answer, BootError, BootState, Decision, DirectoryVerdict, Metadata,
+        MetadataError, Recovered, Remedy, Standalone, Unwelcome, boot_or_restart,
+        bootstrap_from_backup, bootstrap_from_state, forget_promises, is_initialised,
+        record_own_data,
     };
     #[doc(hidden)]
-    #[expect(deprecated, reason = "it is released")]
-    pub use oarlock_core::bootstrap::{check_not_bootstrapped, found_as_admitted, stored_verdict};
+    pub use oarlock_core::bootstrap::{
+        MemberIdentity, bootstrap_as_admitted, check_membership, record_verdict, stored_verdict,
+    };
+    #[doc(hidden)]
     pub use oarlock_core::driver::replay::{ReplayError, Replayed, replay};
+    #[doc(hidden)]
+    pub use oarlock_core::driver::rescue::rescue_into_snapshot;
+}
+
+/// What `oarlock-service` gives to [`NodeBuilder::for_service`].
+#[doc(hidden)]
+pub mod service {
+    pub use oarlock_core::driver::Hashes;
+
+    pub use crate::driver::state::service::{Hashing, ServiceState, SteadinessTest};
 }
 
 /// A node without threads, for multi-Raft programs that run many nodes, such as `oarlock-host`.
@@ -172,17 +179,20 @@ pub mod bootstrap {
 /// | [jobs](hosted::Job) | on the disk, and as the state machine does | a pool |
 ///
 /// One thread can do all of it, as in a simulation. Do not call the handle's blocking methods on that thread.
+#[doc(hidden)]
 pub mod hosted {
     pub use oarlock_core::util::ids::{random_id, with_seeded_ids};
     pub use oarlock_logstore::log_scope::LogScope;
+
     #[doc(hidden)]
+    pub use crate::driver::panic_message;
     pub use oarlock_wire::last_covered;
 
     pub use crate::driver::hosted::Hosted;
-    #[doc(hidden)]
     pub use crate::driver::question_link::QuestionLink;
-    pub use crate::driver::runtime::{Job, JobKind, Liveness, Memory, Runtime, Standing, Work};
-    #[doc(hidden)]
+    pub use crate::driver::runtime::{
+        Job, JobKind, Liveness, LivenessInput, Memory, Runtime, Work,
+    };
     pub use crate::driver::shared_backoff::SharedBackoff;
     pub use crate::waiter::{Resolver, pending};
 }
@@ -201,11 +211,9 @@ pub mod core {
     pub use oarlock_core::must_persist_before_apply;
     #[doc(alias = "processMessages")]
     pub use oarlock_core::prune_messages;
-    #[doc(hidden)]
-    pub use oarlock_core::should_wait_wal_sync;
     pub use oarlock_core::{
         AfterPersist, ApplyStage, Core, Effects, Event, Fetch, Held, LogView, MembersApplied, Now,
-        Persist, ReadsConfirmed, Restore, RoleChange, SnapshotWish, StepError,
+        Persist, ReadsConfirmed, Restore, RoleChange, StepError, WantedSnapshot,
     };
 }
 
@@ -218,13 +226,16 @@ pub mod core {
 /// Decoding checks that bytes are well-formed. [`validate`](wire::validate) checks that a message is valid in the
 /// node's present state, because raft-rs panics on some that are not.
 pub mod wire {
+    #[doc(hidden)]
     pub use oarlock_wire::{
-        Abilities, AnswerFrame, AttributeUpdate, ComparisonStep, Forward, ForwardKind,
-        ForwardRefusal, ForwardReply, Hello, Inbound, MAX_ENTRIES, MAX_HEAD, Payload,
-        QuestionFrame, QuestionId, Refused, Route, Unanswered, Verdict, View, Way, Window,
-        WindowError, WireError, check_conf_state, decode, decode_snapshot, encode, encode_answer,
-        encode_forward, encode_forward_reply, encode_question, encode_snapshot, promise, route,
-        set_promise, validate,
+        AnswerFrame, Hello, QuestionFrame, QuestionId, Unanswered, encode_answer, encode_question,
+    };
+    pub use oarlock_wire::{
+        AttributeUpdate, Channel, ComparisonStep, Forward, ForwardKind, ForwardRefusal,
+        ForwardReply, Inbound, MAX_ENTRIES, MAX_HEAD, Payload, Refused, Route, Verdict, View,
+        Window, WindowError, WireError, check_conf_state, decode, decode_snapshot, encode,
+        encode_forward, encode_forward_reply, encode_snapshot, promise, route, set_promise,
+        validate,
     };
 }
 

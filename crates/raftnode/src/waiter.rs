@@ -4,6 +4,7 @@
 //! because dropping a [`Resolver`] resolves its [`Pending`] with [`Abandoned::abandoned`].
 
 use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -162,7 +163,8 @@ impl<T, E: Abandoned> Resolver<T, E> {
         };
 
         if let Some(waker) = waker {
-            waker.wake();
+            // The waker is the caller's code, and must not end the thread that resolves (O62).
+            drop(catch_unwind(AssertUnwindSafe(|| waker.wake())));
         }
     }
 }

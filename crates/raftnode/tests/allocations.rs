@@ -8,10 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::status::Observer;
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::{Identity, MemNetwork};
 use oarlock_raftnode::{
-    ApplyError, Committed, Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle, Observer,
-    RestoreError, SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Committed, Config, NodeBuilder, NodeHandle, RestoreError, SnapshotId, SnapshotView,
+    StateMachine,
 };
 use parking_lot::{Condvar, Mutex};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
@@ -19,7 +21,7 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 #[global_allocator]
 static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Blocks the node thread of a lone member, which syncs the log itself, right after a sync.
 #[derive(Default)]
@@ -37,7 +39,7 @@ impl Gate {
 
     fn wait_for_sync(&self) {
         let mut gate = self.shut.lock();
-        let came = self.moved.wait_while_for(&mut gate, |(_, came)| *came == 0, PATIENCE);
+        let came = self.moved.wait_while_for(&mut gate, |(_, came)| *came == 0, WAIT_TIMEOUT);
         assert!(!came.timed_out(), "nobody synced");
     }
 }
@@ -47,7 +49,7 @@ impl Observer for Gate {
         let mut gate = self.shut.lock();
         gate.1 += 1;
         self.moved.notify_all();
-        self.moved.wait_while_for(&mut gate, |(shut, _)| *shut, PATIENCE);
+        self.moved.wait_while_for(&mut gate, |(shut, _)| *shut, WAIT_TIMEOUT);
     }
 }
 
@@ -67,6 +69,10 @@ impl StateMachine for Nothing {
     fn restore(&mut self, _: SnapshotId, _: &mut dyn Read) -> Result<(), RestoreError> {
         Ok(())
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 fn alone(gate: &Arc<Gate>) -> NodeHandle<()> {
@@ -77,7 +83,7 @@ fn alone(gate: &Arc<Gate>) -> NodeHandle<()> {
     let transport = Arc::new(MemNetwork::new(1).endpoint(Identity::new(id, cluster_id)));
     let observer: Arc<dyn Observer> = Arc::<Gate>::clone(gate);
     // With this timeout, the blocked node thread does not count as stalled.
-    let config = Config::new().election_ticks(600);
+    let config = Config::new().founding_delay(Duration::ZERO).election_ticks(600);
     let node = NodeBuilder::new(config, recovered, Box::new(log), Arc::new(snapshots))
         .observer(observer)
         .start(Nothing, |handler| {
@@ -86,7 +92,7 @@ fn alone(gate: &Arc<Gate>) -> NodeHandle<()> {
         })
         .expect("it starts");
     node.campaign();
-    node.until_leader(PATIENCE).wait().expect("it leads");
+    node.until_leader(WAIT_TIMEOUT).wait().expect("it leads");
     node
 }
 

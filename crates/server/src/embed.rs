@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use oarlock_etcd_config::{Config, parse};
+use oarlock_etcd_config::{Config, ListenUrl, parse};
 use oarlock_grpc::ConnectionSlots;
 use parking_lot::Mutex;
 use tempfile::TempDir;
@@ -49,14 +49,15 @@ impl MemberConfig {
 
     /// Adds command-line flags of `oarlock`, one argument for each item, such as `--quota-backend-bytes=1000000`.
     /// Environment variables are not read. Logging flags have no effect, because the member logs through the crate
-    /// `log`. `--founding-delay` defaults to 0.
+    /// `log`. `--founding-delay` defaults to 0 if the member listens for peers only on loopback.
     #[must_use]
     pub fn flags(mut self, flags: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.flags.extend(flags.into_iter().map(Into::into));
         self
     }
 
-    /// Starts a member on threads of its own, and blocks until its ports answer. Requests wait for a leader.
+    /// Starts a member on threads of its own, and blocks until its ports answer, or until it waits for other founders.
+    /// Requests wait for a leader.
     ///
     /// # Errors
     /// Any failure that would make `oarlock` exit: wrong flags, a port or directory in use, damaged data.
@@ -101,7 +102,6 @@ impl MemberConfig {
                 FREE_PORT.clone_into(urls);
             }
         }
-        flags.founding_delay.get_or_insert(Duration::ZERO);
 
         flags.data_dir = self.data_dir.clone().or(flags.data_dir.take());
         let mut temporary = None;
@@ -114,6 +114,9 @@ impl MemberConfig {
         }
 
         let mut config = parsed.config()?;
+        if !config.listen_peer.iter().any(ListenUrl::is_public) {
+            config.founding_delay.get_or_insert(Duration::ZERO);
+        }
         make_dirs_absolute(&mut config)?;
         Ok((config, temporary))
     }

@@ -1,11 +1,12 @@
 //! How a restore and a starting member exclude each other (S8): by a lock, and by a mark that outlasts a crash.
 
 use std::{
-    fs::{self, File, TryLockError},
+    fs::{File, TryLockError},
     io,
-    os::unix::fs::MetadataExt,
     path::Path,
 };
+
+use oarlock_etcd_config::data_files::is_at;
 
 use crate::exit::{Failure, Kind};
 
@@ -71,13 +72,6 @@ impl DirLock {
         }
         Ok(Some(Self { _dir: file }))
     }
-}
-
-/// Whether `path` still names `file`.
-pub(crate) fn is_at(file: &File, path: &Path) -> bool {
-    let Ok(own) = file.metadata() else { return false };
-    let Ok(named) = fs::metadata(path) else { return false };
-    own.dev() == named.dev() && own.ino() == named.ino()
 }
 
 fn in_use(dir: &Path) -> Failure {

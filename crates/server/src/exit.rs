@@ -1,14 +1,14 @@
 //! How the process ends: exit codes after BSD's `sysexits`, and a last line for machines.
 
 use std::{
-    fmt,
-    io::Write,
+    fmt, io,
     path::{Path, PathBuf},
     process::ExitCode,
 };
 
 use oarlock_admission::setup::DataFault;
-
+use oarlock_etcd_config::print_stderr;
+use oarlock_raftnode::chain::{Chain, causes};
 use serde::Serialize;
 
 /// The cause of a failure, which decides the exit code of `oarlock`.
@@ -56,6 +56,10 @@ pub(crate) struct Failure {
     offset: Option<u64>,
     /// What is wrong with the member's own data, if `--self-repair` may apply.
     pub(crate) fault: Option<DataFault>,
+    /// Whether the operating system has denied access.
+    pub(crate) is_denied: bool,
+    /// Whether a file of the open log was deleted, moved or replaced.
+    pub(crate) is_displaced: bool,
 }
 
 impl Failure {
@@ -69,22 +73,22 @@ impl Failure {
             file: None,
             offset: None,
             fault: None,
+            is_denied: false,
+            is_displaced: false,
         }
     }
 
     /// A failure with the text of an error and its sources, separated by colons. A source that the text before contains
     /// already is left out.
     pub(crate) fn from_error(kind: Kind, error: &(dyn std::error::Error + 'static)) -> Self {
-        let mut text = error.to_string();
-        let mut source = error.source();
-        while let Some(cause) = source {
-            let cause_text = cause.to_string();
-            if !text.contains(&cause_text) {
-                text = format!("{text}: {cause_text}");
-            }
-            source = cause.source();
-        }
-        Self::new(kind, text)
+        Self::new(kind, Chain(error)).caused_by(error)
+    }
+
+    /// Notes whether `error` comes from a denial of access. The text stays as it is.
+    pub(crate) fn caused_by(mut self, error: &(dyn std::error::Error + 'static)) -> Self {
+        let mut io_errors = causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
+        self.is_denied |= io_errors.any(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
+        self
     }
 
     /// Puts a description of the failed operation in front of the error.
@@ -100,7 +104,7 @@ impl Failure {
     }
 
     /// Replaces the text for people. Machines still get error and help.
-    pub(crate) fn words(mut self, words: impl Into<String>) -> Self {
+    pub(crate) fn with_text(mut self, words: impl Into<String>) -> Self {
         self.words = Some(words.into());
         self
     }
@@ -183,6 +187,7 @@ impl Failure {
         let json = serde_json::to_string(&line).unwrap_or_else(|_| format!("{{\"exit\":{exit}}}"));
 
         print_stderr(&format!("{}{json}\n", self.text_for_people()));
+        log::logger().flush();
         ExitCode::from(exit)
     }
 
@@ -193,11 +198,6 @@ impl Failure {
         let help = self.help.as_ref().map(|help| format!("  what to do: {help}\n"));
         format!("oarlock: {}\n{}", self.error, help.unwrap_or_default())
     }
-}
-
-/// Prints a text for the operator to stderr that is no log line. A closed stderr is no error.
-pub(crate) fn print_stderr(words: &str) {
-    drop(std::io::stderr().write_all(words.as_bytes()));
 }
 
 #[cfg(test)]

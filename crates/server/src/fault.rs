@@ -6,9 +6,12 @@ use oarlock_admission::setup::{DataFault, SetupError};
 use oarlock_etcd_config::{CliError, ConfigError, ErrorKind, LOOK_AT_DISK, etcd_data};
 use oarlock_grpc::TooFewFiles;
 use oarlock_membership::JoinError;
+use oarlock_raftnode::error::{NodeError, StartError};
+use oarlock_raftnode::storage::{LogError, SnapshotError, WalStoreError};
 use oarlock_raftnode::{
-    LogError, NodeEnd, NodeError, SnapshotError, StartError, WalStoreError,
-    bootstrap::{BootError, Remedy, ReplayError, Unwelcome, Verdict},
+    NodeEnd,
+    bootstrap::{BootError, DirectoryVerdict, Remedy, ReplayError, Unwelcome},
+    chain::causes,
 };
 use oarlock_wal::{Error as WalError, NoRoom, snapshot::Error as FileError};
 
@@ -22,7 +25,9 @@ impl From<CliError> for Failure {
     fn from(error: CliError) -> Self {
         match &error {
             // People get the whole usage message, the last line for machines only its first paragraph.
-            CliError::Clap(clap) => Self::from(error.explain()).words(clap.render().to_string()),
+            CliError::Clap(clap) => {
+                Self::from(error.explain()).with_text(clap.render().to_string())
+            }
             _ => error.explain().into(),
         }
     }
@@ -35,6 +40,7 @@ impl From<ConfigError> for Failure {
             ErrorKind::Io => Kind::Io,
         };
         let mut failure = Self::new(kind, error.message);
+        failure.is_denied = error.is_denied;
         if let Some(help) = error.help {
             failure = failure.help(help);
         }
@@ -87,6 +93,10 @@ impl From<SetupError> for Failure {
                 "give each `oarlock snapshot restore` its member's --name, --initial-advertise-peer-urls and \
                  --initial-cluster, and start without --force-new-cluster",
             ),
+            SetupError::Unresolved { .. } => Self::from_error(Kind::Io, &error).help(
+                "start again when the name resolves, or spell --initial-cluster and --initial-advertise-peer-urls as \
+                 `etcdctl member list` does",
+            ),
             SetupError::NoCluster { .. } => {
                 Self::from_error(Kind::InUse, &error).help("correct that, and start again")
             }
@@ -124,7 +134,7 @@ fn damage(error: &(dyn std::error::Error + 'static)) -> Failure {
 }
 
 /// An earlier run, or this one, has found that the member's data must take no part any more (M19).
-fn verdict(id: u64, verdict: Verdict) -> Failure {
+fn verdict(id: u64, verdict: DirectoryVerdict) -> Failure {
     let failure = Failure::new(Kind::NotMember, format_args!("member {id:x} {verdict}"));
     match verdict.remedy() {
         // If the others were reverted too, it may have writes that they lack.
@@ -222,22 +232,20 @@ fn as_wal_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a 
 
 /// The file that an error, or one of its sources, names.
 fn file_of<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Path> {
-    if let Some(
-        WalError::NoSpace { path, .. }
-        | WalError::NotPrepared { path, .. }
-        | WalError::Io { path, .. },
-    ) = as_wal_error(error)
-    {
-        return Some(path);
+    for cause in causes(error) {
+        if let Some(
+            WalError::NoSpace { path, .. }
+            | WalError::NotPrepared { path, .. }
+            | WalError::Io { path, .. },
+        ) = as_wal_error(cause)
+        {
+            return Some(path);
+        }
+        if let Some(FileError::Io { path, .. }) = cause.downcast_ref() {
+            return Some(path);
+        }
     }
-    if let Some(FileError::Io { path, .. }) = error.downcast_ref() {
-        return Some(path);
-    }
-
-    // `source` of an `io::Error` skips the error that it contains.
-    let made_of = error.downcast_ref().and_then(io::Error::get_ref);
-    let made_of = made_of.map(|error| error as &(dyn std::error::Error + 'static));
-    file_of(made_of.or_else(|| error.source())?)
+    None
 }
 
 /// The data on disk is not a valid start.
@@ -245,7 +253,7 @@ pub(crate) fn boot(error: &BootError) -> Failure {
     match error {
         BootError::Log(error) => log_error(error),
         BootError::Snapshot(error) => snapshot_error(error),
-        BootError::Verdict { id, verdict: found, .. } => verdict(*id, *found),
+        BootError::DirectoryVerdict { id, verdict: found, .. } => verdict(*id, *found),
         BootError::Removed { .. } | BootError::AlreadyStarted { .. } => {
             Failure::from_error(Kind::NotMember, error)
                 .remedy(error.remedy().unwrap_or(Remedy::Replace))
@@ -283,7 +291,7 @@ pub(crate) fn start(error: &StartError) -> Failure {
         StartError::Config(error) => Failure::from_error(Kind::Usage, error),
         StartError::Log(error) => log_error(error),
         StartError::Snapshot(error) => snapshot_error(error),
-        StartError::SnapshotHead(_)
+        StartError::SnapshotHead { .. }
         | StartError::OtherSnapshots { .. }
         | StartError::ForeignSnapshots { .. }
         | StartError::Restore(_)
@@ -329,7 +337,7 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
 
     let mistake = match error {
         Unwelcome::Removed { .. } => return removed(),
-        Unwelcome::Verdict { id, verdict: found, .. } => return verdict(*id, *found),
+        Unwelcome::DirectoryVerdict { id, verdict: found, .. } => return verdict(*id, *found),
         Unwelcome::AlreadyBootstrapped { .. } => {
             "if the data directory was moved, give its --data-dir; if it holds writes that this member has served \
              alone, save them with `oarlock snapshot export`; if most members have lost their data, first stop the \
@@ -350,7 +358,7 @@ pub(crate) fn unwelcome(error: &Unwelcome) -> Failure {
         Unwelcome::ListedElsewhere { .. } => {
             "to bootstrap a cluster, give all founders the same --initial-cluster and --initial-cluster-token"
         }
-        Unwelcome::Strangers { .. } => {
+        Unwelcome::ClusterIdMismatch { .. } => {
             "check --initial-cluster, --initial-cluster-token and --data-dir. Members that were restored from \
              different backups are strangers, too: restore all of them from the same file, with the same options. So \
              is a founder that began at other levels while it could not reach the others: if it has never served, \
@@ -387,10 +395,12 @@ fn log_error(error: &LogError) -> Failure {
     if let LogError::Other(cause) | LogError::Poisoned { cause: Some(cause) } = error
         && let Some(displaced @ WalError::Displaced { path }) = as_wal_error(&**cause)
     {
-        return Failure::from_error(Kind::Io, displaced).at(path, None).help(
+        let mut failure = Failure::from_error(Kind::Io, displaced).at(path, None).help(
             "if a volume was mounted over the directory, the latest writes are beneath it: keep both copies, and let \
              the service wait for its mounts (RequiresMountsFor= in a systemd unit)",
         );
+        failure.is_displaced = true;
+        return failure;
     }
 
     match error {
@@ -496,12 +506,14 @@ mod tests {
             LogError::NoSpace { source: wrap(WalError::NoSpace { path: path(), source: full() }) };
         let sync = wrap(WalError::Io { op: "sync", path: path(), source: full() });
         let in_sync = LogError::Io { op: "sync", source: sync };
+
         // A later caller, after the one that got the first failure.
         let first = Arc::new(WalError::Io { op: "prepare", path: path(), source: full() });
         let later = LogError::Poisoned { cause: Some(Box::new(first)) };
         let file = FileError::Io { op: "write", path: path(), source: full() };
         let in_snapshot =
             SnapshotError::NoSpace { source: io::Error::new(io::ErrorKind::StorageFull, file) };
+
         for error in [
             NodeError::Log(in_log),
             NodeError::Log(in_sync),
@@ -553,7 +565,7 @@ mod tests {
             Unwelcome::Removed { id: 1 },
             Unwelcome::AlreadyBootstrapped { id: 1 },
             Unwelcome::ListedElsewhere { theirs: 2 },
-            Unwelcome::Strangers { ours: 2 },
+            Unwelcome::ClusterIdMismatch { ours: 2 },
             Unwelcome::NotItsPlace { own: Box::default(), other: Box::default() },
         ];
         for error in errors {

@@ -6,7 +6,6 @@ mod advice;
 mod cluster;
 mod exclusion;
 mod fault;
-mod ownership;
 mod serve;
 mod tools;
 
@@ -21,5 +20,5 @@ pub use program::main;
 
 /// The messages, clients and service traits of etcd's v3 API, from `oarlock-etcd-proto`, and the `tonic` that they use.
 pub mod pb {
-    pub use oarlock_etcd_proto::{etcdserverpb, mvccpb, oarlockpb, tonic, v3electionpb, v3lockpb};
+    pub use oarlock_etcd_proto::{etcdserverpb, mvccpb, tonic, v3electionpb, v3lockpb};
 }

@@ -1,11 +1,11 @@
 //! The program: its arguments, its log and its subcommands.
 
-use std::{backtrace::Backtrace, ffi::OsString, path::Path, process::ExitCode, sync::Arc};
+use std::{backtrace::Backtrace, ffi::OsString, path::Path, process::ExitCode, sync::Arc, thread};
 
 use log::Level;
 use oarlock_etcd_api::API_VERSION;
 use oarlock_etcd_config::{
-    CliError, Logger, Parsed, SnapshotTool, Tool, WalTool, member_dir, parse,
+    CliError, Logger, Parsed, SnapshotTool, Tool, WalTool, member_dir, parse, print_stderr,
 };
 
 use crate::{
@@ -58,11 +58,14 @@ pub fn main() -> ExitCode {
     }
 
     match run(&parsed) {
-        Ok(code) => code,
+        Ok(code) => {
+            log::logger().flush();
+            code
+        }
         Err(failure) if is_log_plain => failure.report(),
         Err(failure) => {
             log::error!("{}", failure.text());
-            failure.words("").report()
+            failure.with_text("").report()
         }
     }
 }
@@ -99,16 +102,23 @@ fn with_sources(failure: Failure, parsed: &Parsed) -> Failure {
     failure.append(&sources)
 }
 
-/// Installs the logger, and returns whether it writes text to stderr. If not, panics go to the log too.
+/// Installs the logger, and returns whether it writes text to stderr. If not, panics go to the log too. In
+/// neither case does a blocked output hold up a thread that has panicked.
 fn install(logger: Logger) -> bool {
     let is_plain = logger.is_plain();
     log::set_max_level(logger.max_level());
     let is_installed = log::set_boxed_logger(Box::new(AboveProgress(logger))).is_ok();
-    if is_installed && !is_plain {
-        std::panic::set_hook(Box::new(|panic| {
-            log::error!(stacktrace:% = Backtrace::capture(); "{panic}");
-        }));
-    }
+    std::panic::set_hook(Box::new(move |panic| {
+        let stacktrace = Backtrace::capture();
+        if is_installed && !is_plain {
+            log::error!(stacktrace:%; "{panic}");
+        } else {
+            print_stderr(&format!(
+                "thread {:?} {panic}\n{stacktrace}\n",
+                thread::current().name().unwrap_or_default()
+            ));
+        }
+    }));
     is_plain
 }
 

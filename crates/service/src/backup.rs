@@ -8,16 +8,19 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use oarlock_raftnode::bootstrap::{BootError, ReplayError, Replayed, replay};
+use oarlock_raftnode::error::NodeError;
 use oarlock_raftnode::membership::UncommittedTail;
-use oarlock_raftnode::wal::vfs::{RealVfs, SyncPacer, Vfs};
-use oarlock_raftnode::{
-    Backup, Bytes, Levels, NodeError, SnapshotView, StateMachine, WalOptions, WalView,
+use oarlock_raftnode::storage::{WalOptions, WalView};
+use oarlock_raftnode::wal::{
+    RealVfs, Vfs,
+    vfs::{SyncPacer, above_stdio},
 };
+use oarlock_raftnode::{Bytes, Levels, SnapshotView, StateMachine};
 
 use crate::{Error, Service, machine, migration};
 
@@ -81,13 +84,9 @@ impl fmt::Display for BackupReport {
 
 /// Backs up the stopped member in `dir`, with its whole log (V7).
 pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<BackupReport, Error> {
-    let failed = |source| Error::Backup { op: "write", path: path.to_owned(), source };
+    let failed = not_written(path);
     check_stopped(dir).map_err(failed)?;
-    let place = parent(path).canonicalize().map_err(failed)?;
-    if dir.canonicalize().is_ok_and(|dir| place.starts_with(dir)) {
-        let reason = "is to stay unchanged: name another place";
-        return Err(failed(refused(dir, ErrorKind::InvalidInput, reason)));
-    }
+    let place = place_outside(dir, path).map_err(failed)?;
 
     let log = WalView::open(dir).map_err(|error| failed(unreadable(dir, &error)))?;
     let (machine, shared) = machine::new::<S>(&place);
@@ -120,14 +119,28 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
     }
 
     let torn_bytes = log.recovery().torn.as_ref().map_or(0, |torn| torn.bytes);
-    let mut view = state.snapshot().map_err(|error| failed(io::Error::other(error)))?;
+    let content = state.snapshot().map_err(|error| failed(io::Error::other(error)))?;
     drop((state, log));
-    write_file(path, cluster.levels().machine, &mut *view).map_err(failed)?;
+    write(path, &mut Framed { version: cluster.levels().machine, content }).map_err(failed)?;
 
     let others = cluster.members().filter(|member| member.id != id);
     let others = others.flat_map(|member| member.peer_urls.clone()).collect();
     let unconfirmed = commit_index + 1..last_index + 1;
     Ok(BackupReport { last_term, last_index, unconfirmed, torn_bytes, others })
+}
+
+pub(crate) fn not_written(path: &Path) -> impl Fn(io::Error) -> Error + Copy {
+    |source| Error::Backup { op: "write", path: path.to_owned(), source }
+}
+
+/// The directory of `path`, unless that lies in the member's `dir`.
+pub(crate) fn place_outside(dir: &Path, path: &Path) -> io::Result<PathBuf> {
+    let place = parent(path).canonicalize()?;
+    if dir.canonicalize().is_ok_and(|dir| place.starts_with(dir)) {
+        let reason = "is the member's own, and would take the backup with it: name another place";
+        return Err(refused(dir, ErrorKind::InvalidInput, reason));
+    }
+    Ok(place)
 }
 
 /// Fails unless `dir` holds the data of a member that does not run.
@@ -157,16 +170,60 @@ fn no_data(dir: &Path) -> io::Error {
     refused(dir, ErrorKind::NotFound, "holds no data: try another member's")
 }
 
-pub(crate) fn write(path: &Path, backup: &mut Backup) -> io::Result<()> {
-    write_file(path, backup.machine_level(), backup)
+/// Writes what the file of a backup holds.
+pub(crate) struct Framed {
+    pub(crate) version: u32,
+    pub(crate) content: Box<dyn SnapshotView>,
+}
+
+impl SnapshotView for Framed {
+    fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
+        let mut to =
+            BufWriter::with_capacity(MAX_WRITE, Summed { to, crc: crc32fast::Hasher::new() });
+        to.write_all(&MAGIC)?;
+        to.write_all(&self.version.to_le_bytes())?;
+        self.content.write_to(&mut to)?;
+
+        let Summed { to, crc } = to.into_inner().map_err(io::IntoInnerError::into_error)?;
+        to.write_all(&crc.finalize().to_le_bytes())
+    }
+
+    fn fault(&self) -> Option<String> {
+        self.content.fault()
+    }
+}
+
+/// A writer, and the CRC of what was written to it.
+struct Summed<'a> {
+    to: &'a mut dyn Write,
+    crc: crc32fast::Hasher,
+}
+
+impl Write for Summed<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.to.write(bytes)?;
+        self.crc.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
+    }
 }
 
 /// Writes a temporary file and renames it, so that a crash leaves the earlier backup whole.
-fn write_file(path: &Path, version: u32, content: &mut dyn SnapshotView) -> io::Result<()> {
+pub(crate) fn write(path: &Path, content: &mut dyn SnapshotView) -> io::Result<()> {
+    if fs::metadata(path).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
+        let reason =
+            "this is no regular file, and the backup would replace it: give the name of a file";
+        return Err(io::Error::new(ErrorKind::InvalidInput, reason));
+    }
+
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(format!(".{:08x}.part", oarlock_raftnode::hosted::random_id() as u32));
 
-    let written = stream(File::create_new(&temporary)?, version, content);
+    let file = File::create_new(&temporary)?;
+    let written = above_stdio(file).and_then(|file| stream(file, content));
     if let Err(error) = written.and_then(|()| fs::rename(&temporary, path)) {
         let _ = fs::remove_file(&temporary); // the first error is the one to report
         return Err(error);
@@ -178,34 +235,24 @@ fn write_file(path: &Path, version: u32, content: &mut dyn SnapshotView) -> io::
     File::open(parent(path))?.sync_all()
 }
 
-fn stream(file: File, version: u32, content: &mut dyn SnapshotView) -> io::Result<()> {
-    let summed =
-        Summed { file, crc: crc32fast::Hasher::new(), pacer: SyncPacer::new(), synced: Ok(()) };
-    let mut to = BufWriter::with_capacity(MAX_WRITE, summed);
-    to.write_all(&MAGIC)?;
-    to.write_all(&version.to_le_bytes())?;
+fn stream(file: File, content: &mut dyn SnapshotView) -> io::Result<()> {
+    let mut to = Paced { file, pacer: SyncPacer::new(), synced: Ok(()) };
     content.write_to(&mut to)?;
-
-    let Summed { mut file, crc, synced, .. } =
-        to.into_inner().map_err(io::IntoInnerError::into_error)?;
-    synced?;
-    file.write_all(&crc.finalize().to_le_bytes())?;
-    file.sync_all()
+    to.synced?;
+    to.file.sync_all()
 }
 
-/// A file, and the CRC of what was written to it. It is synced in pieces, which a log on the same disk waits for.
-struct Summed {
+/// A file that is synced in pieces, which a log on the same disk waits for.
+struct Paced {
     file: File,
-    crc: crc32fast::Hasher,
     pacer: SyncPacer,
     /// The first failed sync. It is kept here, because a view may drop an error, and no later sync repeats it (W15).
     synced: io::Result<()>,
 }
 
-impl Write for Summed {
+impl Write for Paced {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(&bytes[..bytes.len().min(MAX_WRITE)])?;
-        self.crc.update(&bytes[..written]);
         if self.synced.is_ok() {
             self.synced = self.pacer.wrote(written as u64, || {
                 let begun = Instant::now();

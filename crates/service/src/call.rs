@@ -5,7 +5,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::thread;
 
-use oarlock_raftnode::{Abandoned, Pending, hosted};
+use oarlock_raftnode::error::Abandoned;
+use oarlock_raftnode::{Pending, hosted};
 
 use crate::{Error, Unknown};
 

@@ -19,13 +19,14 @@ use std::ops::Deref;
 
 use oarlock_raftnode::Bytes;
 use oarlock_raftnode::levels::SERVICE_NESTED_OPTIONS;
+use oarlock_raftnode::service::Hashes;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 use crate::Service;
 
 mod digest;
-use digest::{Detail, digest};
+use digest::{Detail, both_digests, digest};
 
 mod dropped;
 pub(crate) use dropped::Findings;
@@ -38,6 +39,8 @@ use nested::Marking;
 
 mod outline;
 use outline::Outline;
+
+pub(crate) mod steady;
 
 const PLAIN: u8 = 1;
 /// Written from the library level `SERVICE_MIGRATIONS` on.
@@ -66,6 +69,11 @@ pub(crate) enum CodecError {
         subject(.0)
     )]
     Changed(String),
+    #[error(
+        "{} may come back from serde as another value; look for a hash map or set that is written as one text",
+        subject(.0)
+    )]
+    MayChange(String),
     #[error("{} loses a part when it is decoded", subject(.0))]
     Shortened(String),
     #[error("it was not written by oarlock-service, or by a newer release of it")]
@@ -208,8 +216,17 @@ impl Write for Expected<'_> {
 
 /// A command as an entry's data, and the version that it needs. Fails unless the same command comes back, since an
 /// unreadable entry would end every member, and a changed one is not what the caller has asked for (V3).
+#[cfg(any(test, feature = "testing"))]
 pub(crate) fn encode_command<S: Service>(command: &S::Command) -> Result<(Bytes, u32), CodecError> {
-    let needed = S::version(command).max(S::REMOVED_MIGRATION); // no state skips a migration (V12)
+    encode_command_from::<S>(command, 0)
+}
+
+/// The same for a command that needs at least the version `lowest`.
+pub(crate) fn encode_command_from<S: Service>(
+    command: &S::Command,
+    lowest: u32,
+) -> Result<(Bytes, u32), CodecError> {
+    let needed = S::version(command).max(lowest).max(S::REMOVED_MIGRATION); // no state skips a migration (V12)
     let header = header::<S>(PLAIN, needed);
     check_header::<S>(&header)?;
     Ok((encode_checked(header, command, MAX_COMMAND_DEPTH, usize::MAX)?.into(), needed))
@@ -265,16 +282,23 @@ pub(crate) fn sample(state: &impl Serialize) -> Result<u64, CodecError> {
     digest(state, Detail::Sample, MAX_DEPTH, None)
 }
 
-/// The hash by which members compare their states.
+/// The hashes by which members compare their states.
+pub(crate) fn hashes(state: &impl Serialize) -> Result<Hashes, CodecError> {
+    both_digests(state, MAX_DEPTH)
+}
+
+/// The one that covers the order of lists.
+#[cfg(any(test, feature = "testing"))]
 pub(crate) fn fingerprint(state: &impl Serialize) -> Result<u64, CodecError> {
-    digest(state, Detail::Content, MAX_DEPTH, None)
+    Ok(hashes(state)?.ordered)
 }
 
 /// Writes a snapshot to `spool`, and decodes it from there (V4), so that the state and its decoded copy are never in
 /// memory together. `state` is dropped as soon as it is encoded. If it is a clone, the snapshot is compared with its
 /// `original`.
 ///
-/// The inner error says what is wrong with the state. After [`CodecError::Changed`] alone, the snapshot can be read.
+/// The inner error says what is wrong with the state. The snapshot can be read only after [`CodecError::Changed`] and
+/// [`CodecError::MayChange`].
 pub(crate) fn write_state<S: Service>(
     state: impl Deref<Target = S>,
     original: Option<Original<'_>>,
@@ -336,8 +360,21 @@ pub(crate) fn write_state<S: Service>(
     }
 
     // Unless a command has come in between, only serde can have made the difference.
-    let may_be_shared = is_unlike_original && is_overtaken;
-    Ok(Err(if may_be_shared { CodecError::Unfaithful } else { CodecError::Changed(path) }))
+    if is_unlike_original && is_overtaken {
+        return Ok(Err(CodecError::Unfaithful));
+    }
+
+    let loaded = || {
+        steady::load::<S>(&bytes[header.len()..], is_nested.get())
+            .and_then(|again| typed_hash(&again))
+            .ok()
+    };
+    let after = loaded();
+    if after == Some(before) {
+        return Ok(Ok(())); // `after_load` rebuilds the value
+    }
+    let is_steady = steady::holds(bytes.len(), || loaded() == after);
+    Ok(Err(if is_steady { CodecError::Changed(path) } else { CodecError::MayChange(path) }))
 }
 
 /// Fails unless the same answer comes back from at most `max_len` bytes.
@@ -462,6 +499,8 @@ fn read<T: DeserializeOwned>(bytes: &mut impl Read, is_nested: bool) -> Result<T
     Ok(T::deserialize(&mut rmp_serde::Deserializer::new(bytes).with_human_readable())?)
 }
 
+#[cfg(test)]
+mod attribute_tests;
 #[cfg(test)]
 mod data_model;
 #[cfg(test)]

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
-use oarlock_raftnode::{NodeEnd, Pending, WaitError};
+use oarlock_raftnode::error::WaitError;
+use oarlock_raftnode::{NodeEnd, Pending};
 
 use crate::Error;
 

@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 use std::{fmt, io};
 
+use oarlock_raftnode::chain::Chain;
+use oarlock_raftnode::error::{ChangeMembersError, NodeError, StartError, WaitError};
 use oarlock_raftnode::membership::NotReady;
-use oarlock_raftnode::{
-    ChangeMembersError, Levels, NodeEnd, NodeError, ProposeError, ReadError, SetupError,
-    StartError, WaitError,
-};
+use oarlock_raftnode::{Levels, NodeEnd, ProposeError, ReadError, SetupError};
 
 /// Why a call has failed. `Debug` shows the message with all its causes, so `main` can return it.
 #[derive(thiserror::Error)]
@@ -72,9 +71,10 @@ pub enum Error {
     )]
     OutcomeUnknown(Unknown),
     /// An earlier attempt of the command has taken effect, but its answer is lost. The answer was longer than 16 KiB,
-    /// or does not survive a round trip through serde.
+    /// or does not survive a round trip through serde, or this member was found to [differ](Self::Differs) meanwhile.
     #[error(
-        "the command has taken effect, but its answer was too long to keep, or does not decode"
+        "the command has taken effect, but its answer was too long to keep, does not decode, or comes from a state \
+         that differs from the majority's"
     )]
     Answer,
     /// The read was not confirmed. Try again.
@@ -132,6 +132,32 @@ pub enum Error {
     Upgrade {
         /// The affected field or entry, and the possible remedies.
         reason: String,
+    },
+    /// The member was not started, because the replay of its log has built another state than it had before. Nothing
+    /// was made final.
+    #[error(
+        "the replay of the log has built another state at entry {index} than this member had there before its start, \
+         so answered commands would lose or change their effect. If `apply`, the initial state or the state's type has \
+         changed, start the earlier program again, and make the change in a new version that keeps the old rule for \
+         old commands. Otherwise `apply` is not deterministic, or depends on something that serde does not store: \
+         correct it. To go on with the replayed state, start with `Setup::accept_replay({index})`"
+    )]
+    Replay {
+        /// The entry at which the states were compared.
+        index: u64,
+    },
+    /// A majority of the members has another state, so this member answers no read or command. Ask another member.
+    #[error(
+        "this member's state differs from that of the majority, so it answers no read or command until they are equal \
+         again. The majority may be the wrong side: first back up every member with `Node::backup`, and restart none. \
+         Then follow https://github.com/oarlock-rs/oarlock/blob/main/docs/guide/service.md#when-members-differ"
+    )]
+    Differs,
+    /// The member answers reads, but is not [ready](crate::Node::ready).
+    #[error("this member is not ready, because {reason}")]
+    NotReady {
+        /// The cause, and what to do.
+        reason: &'static str,
     },
     /// The [`Leadership`](crate::Leadership) has ended. A command with this error has no effect.
     #[error("this member no longer leads in term {term}")]
@@ -210,13 +236,6 @@ impl From<SetupError> for Error {
 
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = self.to_string();
-        let first = std::error::Error::source(self);
-        for cause in std::iter::successors(first, |cause| cause.source()).map(ToString::to_string) {
-            if !text.contains(&cause) {
-                text = format!("{text}: {cause}");
-            }
-        }
-        f.write_str(&text)
+        fmt::Display::fmt(&Chain(self), f)
     }
 }

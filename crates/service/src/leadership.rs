@@ -6,7 +6,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use oarlock_raftnode::sessions::Outcome;
 use oarlock_raftnode::{Bytes, ProposeError};
 
 use crate::waits::Turn;
@@ -41,6 +40,9 @@ use crate::{Call, Error, Node, Service, Unknown};
 pub struct Leadership<S: Service> {
     /// The term, which is higher for each later leader. Send it as a fencing token with requests to other systems, and
     /// let those systems refuse a term that is lower than one they have seen.
+    ///
+    /// A [restored](crate::Setup::restore) cluster begins at its founders' clocks, in seconds since 1970. So its terms
+    /// are higher too, if those clocks are right, and the old cluster had fewer elections than it ran seconds.
     pub term: u64,
     node: Node<S>,
 }
@@ -110,9 +112,7 @@ impl<S: Service> Node<S> {
                 Poll::Pending => {
                     (is_late || turn.end.is_some()).then(|| Err(outcome_unknown(turn)))
                 }
-                Poll::Ready(Ok(applied)) => {
-                    Some(Outcome::into_output(applied.output).flatten().ok_or(Error::Answer))
-                }
+                Poll::Ready(Ok(applied)) => Some(proposer.answer_of(applied.output)),
                 Poll::Ready(Err(ProposeError::NotLeaderInTerm { .. })) => {
                     Some(Err(Error::LeadershipLost { term }))
                 }

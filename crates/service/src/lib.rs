@@ -4,8 +4,9 @@
 #![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
 
 pub use oarlock_raftnode as raftnode;
+pub use oarlock_raftnode::Config;
 #[doc(no_inline)]
-pub use oarlock_raftnode::{Config, NodeEvent};
+pub use oarlock_raftnode::status::NodeEvent;
 
 mod service;
 pub use service::{Entry, Service};
@@ -43,11 +44,15 @@ pub use fastrand::Rng;
 pub use simulation::{SimulationError, simulate, simulate_upgrade};
 
 mod codec;
+mod findings;
 mod machine;
 mod members;
 mod migration;
 mod proposer;
 mod queue;
+mod renames;
+mod saving;
+mod spool;
 #[cfg(test)]
 mod upgrades;
 mod view;

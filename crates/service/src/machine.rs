@@ -1,20 +1,23 @@
 //! A [`Service`] as a state machine, which shares its state with readers.
 
-use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, RwLock};
 
+use oarlock_raftnode::service::Hashes;
 use oarlock_raftnode::sessions::{Limits, Outcome, SessionCommand, SessionMachine, Sessions};
 use oarlock_raftnode::{
-    ApplyError, Committed, Fingerprint, RestoreError, SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::{self, CodecError, Form, Logged, Stored, Upgrade};
+use crate::findings::{Difference, ReplayGuard};
 use crate::migration::Versions;
+use crate::renames::Renames;
 use crate::view::{CloneCheck, View};
 use crate::waits::Waits;
 use crate::{Entry, Service};
@@ -36,6 +39,8 @@ const MAX_KEPT_ANSWER: usize = 16 << 10;
 pub(crate) struct Shared<S> {
     /// The standard library's lock, because its poisoning hides a state that a panic has left half changed.
     pub(crate) state: RwLock<S>,
+    /// The member's directory, which also takes temporary files.
+    pub(crate) dir: PathBuf,
     pub(crate) versions: Arc<Versions>,
     /// Whether the cluster had yet to reach this program's version when the member started. Otherwise it is too late
     /// to refuse a field that the version drops.
@@ -44,6 +49,11 @@ pub(crate) struct Shared<S> {
     /// entries that the member loads may be older.
     pub(crate) version_at_start: AtomicU32,
     pub(crate) waits: Waits,
+    /// The hashes of the state, if it has not changed since they were computed.
+    pub(crate) hashes: Mutex<Option<Hashes>>,
+    pub(crate) difference: Arc<Difference>,
+    pub(crate) replay: ReplayGuard,
+    pub(crate) renames: Arc<Renames>,
     pub(crate) clone_check: Arc<CloneCheck>,
     /// `None` in a simulation, which starts members all the time, and reports mistakes by its result.
     pub(crate) warnings: Option<Arc<UpgradeWarnings>>,
@@ -54,92 +64,100 @@ pub(crate) struct Shared<S> {
 pub(crate) struct UpgradeWarnings {
     has_named_unsteady: AtomicBool,
     has_named_kind: AtomicBool,
+    pub(crate) has_named_hold: AtomicBool,
 }
 
 /// The state machine of a member before its first entry, and what it shares. Temporary files go to `dir`.
 pub(crate) fn new<S: Service>(dir: &Path) -> (SessionedMachine<S>, Arc<Shared<S>>) {
-    let machine = Machine::with_warnings(dir, Some(Arc::default()));
+    let machine = Machine::with(dir, Some(Arc::default()), Arc::default());
     let shared = Arc::clone(&machine.shared);
     (SessionedMachine::new(machine), shared)
 }
 
 pub(crate) struct Machine<S> {
     pub(crate) shared: Arc<Shared<S>>,
-    dir: PathBuf,
     /// Whether commands are only read, and not applied.
     pub(crate) is_dry_run: bool,
-    /// Whether an older version has stored a field of the state under a name that this one no longer writes.
-    has_alias: bool,
     has_warned_of_skip: bool,
-    /// The fingerprint of the state, if it has not changed since one was computed.
-    fingerprint: Cell<Option<u64>>,
 }
 
 impl<S: Service> Machine<S> {
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn new(dir: &Path) -> Self {
-        Self::with_warnings(dir, None)
+        Self::with(dir, None, Arc::default())
     }
 
-    /// A machine that only reads commands, and writes no snapshot. It shares the warnings of the `member`.
+    /// A machine that only reads commands, and writes no snapshot. It shares what it finds with the `member`.
     pub(crate) fn for_dry_run(member: &Shared<S>) -> Self {
-        Self { is_dry_run: true, ..Self::with_warnings(Path::new(""), member.warnings.clone()) }
+        let machine =
+            Self::with(Path::new(""), member.warnings.clone(), Arc::clone(&member.renames));
+        Self { is_dry_run: true, ..machine }
     }
 
-    fn with_warnings(dir: &Path, warnings: Option<Arc<UpgradeWarnings>>) -> Self {
+    fn with(dir: &Path, warnings: Option<Arc<UpgradeWarnings>>, renames: Arc<Renames>) -> Self {
+        let difference = Arc::new(Difference::of(dir));
         let shared = Arc::new(Shared {
             state: RwLock::default(),
+            dir: dir.to_owned(),
             versions: Arc::new(Versions::of::<S>()),
             is_upgrade: AtomicBool::new(true),
             version_at_start: AtomicU32::new(0),
-            waits: Waits::default(),
+            waits: Waits::new(Arc::clone(&difference)),
+            hashes: Mutex::default(),
+            difference,
+            replay: ReplayGuard::default(),
+            renames,
             clone_check: Arc::default(),
             warnings,
         });
-        Self {
-            shared,
-            dir: dir.to_owned(),
-            is_dry_run: false,
-            has_alias: false,
-            has_warned_of_skip: false,
-            fingerprint: Cell::new(None),
-        }
+        Self { shared, is_dry_run: false, has_warned_of_skip: false }
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut S) -> T) -> Result<T, ApplyError> {
         self.shared.clone_check.changes.fetch_add(1, Ordering::SeqCst);
         let result = change(&mut *self.shared.state.write().map_err(|_| POISONED)?);
-        self.fingerprint.set(None);
+        *self.shared.hashes.lock() = None;
         self.shared.waits.wake();
         Ok(result)
     }
 
+    /// Whether the cluster is below this program's version, so that the earlier program still starts.
+    fn is_before_upgrade(&self) -> bool {
+        self.shared.is_upgrade.load(Ordering::Relaxed) && self.shared.versions.level() < S::VERSION
+    }
+
+    /// Checks a stored command as [`check_fields`](Self::check_fields) does, and notes what old members would miss.
+    pub(crate) fn check_command(&self, command: &Stored<'_, S::Command>) -> Result<(), ApplyError> {
+        self.check_fields("a command", command)
+            .map(|upgrade| self.shared.renames.note_command(&upgrade))
+    }
+
     /// Refuses a value of an older version that this one would drop, while the old program can still be started (V8).
-    /// Returns whether a field is read by an alias.
-    pub(crate) fn check_fields<T: Serialize + DeserializeOwned>(
+    fn check_fields<T: Serialize + DeserializeOwned>(
         &self,
         what: &str,
         stored: &Stored<'_, T>,
-    ) -> Result<bool, ApplyError> {
-        let is_upgrade = self.shared.is_upgrade.load(Ordering::Relaxed);
+    ) -> Result<Upgrade, ApplyError> {
         if stored.writer < S::VERSION {
             self.shared.versions.has_old_data.store(true, Ordering::Release);
         }
-        if stored.writer >= S::VERSION || self.shared.versions.level() >= S::VERSION || !is_upgrade
-        {
-            return Ok(false);
+        if stored.writer >= S::VERSION || !self.is_before_upgrade() {
+            return Ok(Upgrade::default());
         }
 
         let upgrade = stored.upgrade(S::REMOVED_FIELDS)?;
         let Some(field) = &upgrade.findings.dropped else {
+            if upgrade.is_unsteady && S::UNCHECKED_UPGRADE != S::VERSION {
+                return Err(unchecked::<S>(&cannot_check::<S>(what, stored.writer)));
+            }
             self.warn_of_upgrade(what, stored.writer, &upgrade);
-            return Ok(upgrade.findings.has_alias);
+            return Ok(upgrade);
         };
 
         let mut reason = format!(
             "version {} would drop the field `{field}`, in which {what} of version {} has a value, or a part of that \
              value. Until the version rises, the earlier program still starts. If the field was renamed, keep its \
-             stored name with `#[serde(rename)]`, or add an `alias` if no old member has to read it. If its values are \
+             stored name with `#[serde(rename)]`, which old members know. If its values are \
              to go, list it in `Service::REMOVED_FIELDS`. To move or convert them, keep the field as it is for one \
              more version, with a migration in `Service::MIGRATIONS`",
             S::VERSION,
@@ -156,10 +174,7 @@ impl<S: Service> Machine<S> {
         let own = S::VERSION;
 
         if upgrade.is_unsteady && !warnings.has_named_unsteady.swap(true, Ordering::Relaxed) {
-            log::warn!(
-                "version {own} cannot check that it keeps every stored value, because {what} of version {writer} \
-                 {UNSTEADY}"
-            );
+            log::warn!("{}", cannot_check::<S>(what, writer));
         }
 
         if let Some(field) = &upgrade.changed_kind
@@ -213,21 +228,36 @@ impl<S: Service> Machine<S> {
         Ok(())
     }
 
-    /// Members of different versions have different types, so only those at the cluster's version are compared (V10).
-    fn state_fingerprint(&self) -> Option<Fingerprint> {
-        if self.shared.versions.level() != S::VERSION {
-            return None;
+    /// Nothing else shows that a program has left a migration out without saying so (V12).
+    fn check_migration_is_known(&self, migrated: u32) -> Result<(), ApplyError> {
+        if migrated > S::VERSION || !is_unknown_migration::<S>(migrated) {
+            return Ok(());
         }
 
-        let state = self.shared.state.read().ok()?;
-        if S::CLONE_IS_SHALLOW {
-            let state = state.clone();
-            return Some(Box::new(move || codec::fingerprint(&state).ok()));
+        let reason = format!(
+            "the state has run migration {migrated}, which this program lacks, so it would load an older backup or \
+             directory without that migration: set `Service::REMOVED_MIGRATION` to {migrated}"
+        );
+        if self.is_before_upgrade() && S::UNCHECKED_UPGRADE != S::VERSION {
+            return Err(unchecked::<S>(&reason));
         }
-        let fingerprint = self.fingerprint.get().or_else(|| codec::fingerprint(&*state).ok());
-        self.fingerprint.set(fingerprint);
-        Some(Box::new(move || fingerprint))
+        if !self.is_dry_run {
+            log::warn!("{reason}");
+        }
+        Ok(())
     }
+}
+
+fn cannot_check<S: Service>(what: &str, writer: u32) -> String {
+    format!(
+        "version {} cannot check that it keeps every stored value, because {what} of version {writer} {UNSTEADY}",
+        S::VERSION
+    )
+}
+
+fn unchecked<S: Service>(reason: &str) -> ApplyError {
+    let advice = "Until the version rises, the earlier program still starts. If this is meant, set";
+    format!("{reason}. {advice} `Service::UNCHECKED_UPGRADE` to {}", S::VERSION).into()
 }
 
 fn find_migration<S: Service>(version: u32) -> Result<fn(&mut S), String> {
@@ -262,16 +292,6 @@ pub(crate) fn is_unknown_migration<S: Service>(version: u32) -> bool {
     version > S::REMOVED_MIGRATION && S::MIGRATIONS.iter().all(|(known, _)| *known != version)
 }
 
-/// Nothing else shows that a program has left a migration out without saying so (V12).
-fn warn_of_unknown_migration<S: Service>(migrated: u32) {
-    if migrated <= S::VERSION && is_unknown_migration::<S>(migrated) {
-        log::warn!(
-            "the state has run migration {migrated}, which this program lacks, so it would load an older backup or \
-             directory without that migration: set `Service::REMOVED_MIGRATION` to {migrated}"
-        );
-    }
-}
-
 impl<S: Service> StateMachine for Machine<S> {
     /// `None` for an answer that was not kept, or does not decode. An error there would end every member, for one
     /// caller's sake.
@@ -295,7 +315,7 @@ impl<S: Service> StateMachine for Machine<S> {
             self.shared.versions.set_migrated(S::REMOVED_MIGRATION);
         }
 
-        self.check_fields("a command", &command)?;
+        self.check_command(&command)?;
         if let Some(version) = self.shared.versions.next_migration()
             && version <= command.needed
         {
@@ -318,14 +338,15 @@ impl<S: Service> StateMachine for Machine<S> {
 
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
         // An older program would not find the field under its new name, and go on without the value.
-        let needed = if self.has_alias { S::VERSION } else { self.shared.versions.level() };
-        let versions = &self.shared.versions;
+        let Shared { versions, renames, .. } = &*self.shared;
+        let needed =
+            if renames.needs_new_reader::<S>(versions) { S::VERSION } else { versions.level() };
         let form = Form {
             needed,
             migrated: versions.migrated(),
             may_nest: versions.may_nest.load(Ordering::Relaxed),
         };
-        Ok(Box::new(View::take(Arc::clone(&self.shared), form, self.dir.clone())))
+        Ok(Box::new(View::take(Arc::clone(&self.shared), form, self.shared.dir.clone())))
     }
 
     fn restore(&mut self, _: SnapshotId, content: &mut dyn io::Read) -> Result<(), RestoreError> {
@@ -346,13 +367,12 @@ impl<S: Service> StateMachine for Machine<S> {
         }
 
         let (stored, _) = decoded.map_err(unreadable_state)?;
-        if !self.is_dry_run {
-            warn_of_unknown_migration::<S>(migrated);
-        }
+        self.check_migration_is_known(migrated)?;
 
         self.shared.versions.may_nest.fetch_or(stored.is_nested, Ordering::Relaxed);
-        let is_ahead = stored.needed > self.shared.versions.level(); // it was written with `has_alias`
-        self.has_alias |= self.check_fields("the state", &stored)? || is_ahead;
+        let is_ahead = stored.needed > self.shared.versions.level(); // its writer has met an alias
+        let findings = self.check_fields("the state", &stored)?.findings;
+        self.shared.renames.note_state(findings.has_alias || is_ahead, findings.has_exposed_field);
 
         let mut state = stored.value;
         drop(bytes);
@@ -372,6 +392,10 @@ impl<S: Service> StateMachine for Machine<S> {
         self.shared.versions.set_level(level);
         self.shared.waits.wake();
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 impl<S: Service> SessionMachine for Machine<S> {
@@ -387,8 +411,7 @@ impl<S: Service> SessionMachine for Machine<S> {
     }
 }
 
-/// A [`Machine`] with sessions. Unlike [`Sessions`], it leaves the kept answers out of its fingerprint: their bytes
-/// depend on the version that wrote them, and on the order of hash maps.
+/// A [`Machine`] with sessions. It has no fingerprint, because the node asks [`Shared`] for hashes.
 pub(crate) struct SessionedMachine<S>(Sessions<Machine<S>>);
 
 impl<S: Service> SessionedMachine<S> {
@@ -415,15 +438,15 @@ impl<S: Service> StateMachine for SessionedMachine<S> {
         self.0.restore(at, content)
     }
 
-    fn fingerprint(&mut self) -> Option<Fingerprint> {
-        self.0.inner().state_fingerprint()
-    }
-
     fn max_level(&self) -> u32 {
         self.0.max_level()
     }
 
     fn level_changed(&mut self, level: u32) {
         self.0.level_changed(level);
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.0.applied_index()
     }
 }

@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use oarlock_raftnode::error::ChangeMembersError;
 use oarlock_raftnode::membership::{Change, ChangeError, Cluster, Member};
-use oarlock_raftnode::{ChangeMembersError, NodeEnd, ReadError};
+use oarlock_raftnode::{NodeEnd, ReadError};
 
 use crate::setup::check_url;
 use crate::{Call, Error, Node, Service};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long one attempt waits for a majority, and how long connections may take after a start.
-const PATIENCE: Duration = Duration::from_secs(2);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<S: Service> Node<S> {
     /// Lets a new member [join](crate::Setup::join) at `url`. Does nothing if the URL is a member's already. While no
@@ -77,7 +78,7 @@ impl<S: Service> Node<S> {
 
     fn remove_id(&self, id: u64) -> Result<(), Error> {
         let handle = self.handle();
-        let connected_by = Instant::now() + PATIENCE;
+        let connected_by = Instant::now() + WAIT_TIMEOUT;
         let removed = self.retry(|| self.try_remove(id, connected_by));
         match removed {
             Err(_) if id == handle.id() && matches!(handle.end(), Some(NodeEnd::Removed)) => Ok(()),
@@ -114,7 +115,7 @@ impl<S: Service> Node<S> {
 
     /// The members with all changes that were answered before this call.
     fn current_members(&self) -> Result<Arc<Cluster>, Error> {
-        let deadline = self.deadline().min(Instant::now() + PATIENCE);
+        let deadline = self.deadline().min(Instant::now() + WAIT_TIMEOUT);
         self.handle().read_index_by(deadline).wait().map_err(Error::Read)?;
         Ok(self.handle().cluster())
     }
@@ -128,7 +129,7 @@ impl<S: Service> Node<S> {
         let has_waited = match cluster.voters().count() {
             1 if is_voter => false,
             2 if is_voter => true,
-            _ => asked.elapsed() >= PATIENCE,
+            _ => asked.elapsed() >= WAIT_TIMEOUT,
         };
         (vitals.applied >= vitals.commit && has_waited).then_some(cluster)
     }

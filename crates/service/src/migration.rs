@@ -7,18 +7,19 @@
 //! refuse every state that is two versions behind would stop programs that have never had a migration.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 use std::{io, thread};
 
 use oarlock_raftnode::bootstrap::{ReplayError, Replayed, replay};
+use oarlock_raftnode::error::{NodeError, StartError};
 use oarlock_raftnode::levels::{SERVICE_MIGRATIONS, SERVICE_NESTED_OPTIONS};
 use oarlock_raftnode::membership::UncommittedTail;
 use oarlock_raftnode::sessions::SessionCommand;
-use oarlock_raftnode::{
-    ApplyError, Levels, LogStore, NodeError, Payload, SnapshotStore, StartError, WalStore,
-};
+use oarlock_raftnode::storage::{LogStore, SnapshotStore, WalStore};
+use oarlock_raftnode::wire::Payload;
+use oarlock_raftnode::{ApplyError, Levels};
 
 use crate::codec::Logged;
 use crate::machine::{Machine, SessionedMachine, Shared};
@@ -38,7 +39,7 @@ pub(crate) struct Versions {
     level: AtomicU32,
     /// The version of the last migration in the state.
     migrated: AtomicU32,
-    /// Whether a migration has run since the last snapshot that was asked for.
+    /// Whether a migration has run, or a replay was accepted, since the last snapshot that was asked for.
     wants_snapshot: AtomicBool,
     /// Whether the state was built from data of an earlier version.
     pub(crate) has_old_data: AtomicBool,
@@ -77,25 +78,30 @@ impl Versions {
         }
     }
 
+    // `level` and `migrated` use `SeqCst`: a waiter sets its flag and then reads them, and `apply` does the reverse.
     pub(crate) fn level(&self) -> u32 {
-        self.level.load(Acquire)
+        self.level.load(SeqCst)
     }
 
     pub(crate) fn set_level(&self, level: u32) {
-        self.level.store(level, Release);
+        self.level.store(level, SeqCst);
     }
 
     pub(crate) fn migrated(&self) -> u32 {
-        self.migrated.load(Acquire)
+        self.migrated.load(SeqCst)
     }
 
     pub(crate) fn set_migrated(&self, version: u32) {
-        self.migrated.store(version, Release);
+        self.migrated.store(version, SeqCst);
     }
 
     pub(crate) fn note_migration(&self, version: u32) {
-        self.wants_snapshot.store(true, Release);
+        self.want_snapshot();
         self.set_migrated(version);
+    }
+
+    pub(crate) fn want_snapshot(&self) {
+        self.wants_snapshot.store(true, Release);
     }
 
     pub(crate) fn follow_library(&self, levels: Levels) {
@@ -105,7 +111,7 @@ impl Versions {
     /// Whether to take a snapshot now, which the caller does. After a migration, the next version need not read the
     /// fields that it has emptied. After an upgrade, the stored state is of this version, so that a program which is
     /// changed without a new version is caught (V2).
-    pub(crate) fn take_snapshot_wish<S: Service>(&self) -> bool {
+    pub(crate) fn take_wanted_snapshot<S: Service>(&self) -> bool {
         let has_risen = self.level() >= S::VERSION && self.has_old_data.swap(false, Acquire);
         self.wants_snapshot.swap(false, Acquire) || has_risen
     }
@@ -176,7 +182,7 @@ fn check_retained<S: Service>(
                 && command.writer >= reached
             {
                 machine
-                    .check_fields("a command", &command)
+                    .check_command(&command)
                     .map_err(|error| format!("at entry {index}, {error}"))?;
             }
         }
@@ -221,7 +227,7 @@ fn follow_upgrade<S: Service>(handle: &Handle<S>, versions: &Versions) {
         let is_done =
             next.is_none() && versions.level() >= S::VERSION && versions.may_nest.load(Relaxed);
 
-        if versions.take_snapshot_wish::<S>() {
+        if versions.take_wanted_snapshot::<S>() {
             // The request outlives its timeout, and the node reports and repeats a snapshot that fails.
             let _ = handle.snapshot_now(SNAPSHOT_TIMEOUT).wait();
             forget_first_entry::<S>(handle);

@@ -1,21 +1,20 @@
 //! [`Node`]: a running member of a service.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use oarlock_raftnode::error::WaitError;
 use oarlock_raftnode::sessions::Outcome;
-use oarlock_raftnode::{
-    Backup, Bytes, NodeHandle, ReadError, SnapshotView, Subscription, WaitError,
-};
+use oarlock_raftnode::status::Subscription;
+use oarlock_raftnode::{Bytes, NodeHandle, ReadError};
 
-use crate::codec::{self, CodecError};
+use crate::codec;
 use crate::machine::Shared;
 use crate::proposer::Proposer;
-use crate::view::UNFAITHFUL_CLONE;
-use crate::{Call, Ending, Error, Read, Service, Setup, backup, migration};
+use crate::{Call, Ending, Error, Read, Service, Setup, migration};
 
 /// Twice the node's default request timeout, so that a second attempt to open a session fits.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -66,7 +65,8 @@ impl<S: Service> Node<S> {
         has_tls: bool,
     ) -> Result<Self, Error> {
         let proposer =
-            Proposer::start(handle, Arc::clone(&shared.versions)).map_err(Error::Thread)?;
+            Proposer::start(handle, Arc::clone(&shared.versions), Arc::clone(&shared.difference))
+                .map_err(Error::Thread)?;
         let member = Arc::new(Member { proposer, shared, has_tls, is_end_wanted: Arc::default() });
         if member.proposer.handle.status().snapshot_index > 0 {
             migration::forget_first_entry::<S>(&member.proposer.handle);
@@ -88,12 +88,13 @@ impl<S: Service> Node<S> {
     /// that [is definite](Error::is_definite) it never does. New commands are refused at once while 64 MiB of commands
     /// are in progress. Each command counts as its size plus 256 bytes.
     pub fn propose(&self, command: S::Command) -> Call<S::Output> {
-        match (codec::encode_command::<S>(&command), self.fence) {
+        match (self.encoded(&command), self.fence) {
+            (Ok(_), None) if self.shared().difference.is_found() => Call::failed(Error::Differs),
             (Ok((data, version)), None) => {
                 self.member.proposer.propose(data, version, self.deadline())
             }
             (Ok((data, version)), Some(term)) => self.propose_fenced(term, data, version),
-            (Err(error), _) => Call::failed(unreadable(&error)),
+            (Err(error), _) => Call::failed(error),
         }
     }
 
@@ -112,11 +113,14 @@ impl<S: Service> Node<S> {
     /// The call blocks its thread while `apply` runs. If that can take long, keep the call off an executor's threads.
     ///
     /// # Errors
-    /// [`Error::Panicked`], if `apply` has left the state half changed; [`Error::Read`] in quarantine.
+    /// [`Error::Panicked`], if `apply` has left the state half changed; [`Error::Read`] in quarantine;
+    /// [`Error::Differs`].
     pub fn read_stale<T>(&self, look: impl FnOnce(&S) -> T) -> Result<T, Error> {
         if self.handle().vitals().is_quarantined {
             return Err(Error::Read(oarlock_raftnode::ReadError::Quarantined)); // it may have diverged (M20)
         }
+        self.shared().difference.check()?;
+        self.shared().replay.check()?;
         Ok(look(&*self.shared().state.read().map_err(|_| Error::Panicked)?))
     }
 
@@ -126,7 +130,8 @@ impl<S: Service> Node<S> {
     ///
     /// Several commands may be applied between two calls, so wait for a condition that stays true. The state may be as
     /// outdated as that of [`read_stale`](Self::read_stale), so make the actual decision in a command, such as one that
-    /// takes a lock.
+    /// takes a lock. A member without a majority waits like any other, so a timeout does not show that nothing has
+    /// happened. [`ready`](Self::ready) tells such a member.
     ///
     /// ```
     /// # use oarlock_service::{Error, Node, Service};
@@ -151,6 +156,9 @@ impl<S: Service> Node<S> {
             if let Some(term) = fence.filter(|term| turn.leads_in != Some(*term)) {
                 return Some(Err(Error::LeadershipLost { term }));
             }
+            if let Err(error) = shared.difference.check() {
+                return Some(Err(error));
+            }
             let Ok(state) = shared.state.read() else { return Some(Err(Error::Panicked)) };
             condition(&state).map(Ok)
         })
@@ -161,38 +169,34 @@ impl<S: Service> Node<S> {
         Self { member: Arc::clone(&self.member), timeout: timeout.min(MAX_TIMEOUT), ..*self }
     }
 
-    /// Writes the state to a file, including every command that was answered before this call. The file is replaced as
-    /// a whole, and synced. [`Setup::restore`] bootstraps a new cluster from it.
-    pub fn backup(&self, path: impl Into<PathBuf>) -> Call<()> {
-        let path = crate::setup::anchored(path.into());
-        self.spawn(move |node| {
+    /// Resolves with `Ok` if this member votes, and would answer reads and commands now. It asks a majority, for at
+    /// most two election timeouts. Use it for a readiness probe, and before you stop the next member in an upgrade.
+    ///
+    /// # Errors
+    /// [`Error::NotReady`], or the error of a [`read`](Self::read).
+    pub fn ready(&self) -> Call<()> {
+        let timeout = self.timeout.min(2 * self.handle().config().election_timeout());
+        self.with_timeout(timeout).spawn(|node| {
             node.read(|_| ()).wait()?;
 
-            let clone_check = &node.shared().clone_check;
-            let may_be_of_clone = !clone_check.has_failed();
-            let first = node.write_backup(&path);
-            let may_be_discarded = may_be_of_clone && clone_check.has_failed();
-            if first.is_ok() || !may_be_discarded {
-                return first.map(drop);
+            let handle = node.handle();
+            if !handle.cluster().voters().any(|voter| voter.id == handle.id()) {
+                return Err(Error::NotReady {
+                    reason: "it does not vote yet: wait until it has caught up",
+                });
             }
-
-            // This attempt encodes the state itself (V4). If that has a fault, the clone was not to blame.
-            if node.write_backup(&path)?.fault().is_none() {
-                log::warn!("{UNFAITHFUL_CLONE}");
+            if handle.status().disk_full {
+                return Err(Error::NotReady { reason: "its disk is full: free some space" });
             }
             Ok(())
         })
     }
 
-    fn write_backup(&self, path: &Path) -> Result<Backup, Error> {
-        let view = self.handle().backup(self.timeout).wait();
-        let mut view = view.map_err(|error| self.or_end(Error::Wait(error)))?;
-        backup::write(path, &mut view).map_err(|source| Error::Backup {
-            op: "write",
-            path: path.to_owned(),
-            source,
-        })?;
-        Ok(view)
+    /// The [version](Service::VERSION) of the cluster, as far as this member has applied its log. It rises once all
+    /// members run a later version, and programs of a lower one then no longer start.
+    #[must_use]
+    pub fn cluster_version(&self) -> u32 {
+        self.handle().levels().machine
     }
 
     /// Subscribes to changes of the leader, the members and their connections, and to two alarms:
@@ -215,7 +219,8 @@ impl<S: Service> Node<S> {
     }
 
     /// The underlying `raftnode` handle, for the member list, the leader, the status and maintenance. Propose through
-    /// it only what [`encode`](Self::encode) returns, because any other data ends every member.
+    /// it only what [`encode`](Self::encode) returns, because any other data ends every member. Its `backup` writes the
+    /// same bytes as [`Node::backup`].
     #[must_use]
     pub fn handle(&self) -> &Handle<S> {
         &self.member.proposer.handle
@@ -227,12 +232,19 @@ impl<S: Service> Node<S> {
     /// # Errors
     /// [`Error::Encoding`]; [`Error::Version`] at once, unless all members have the command's version.
     pub fn encode(&self, command: &S::Command) -> Result<Bytes, Error> {
-        let (data, version) =
-            codec::encode_command::<S>(command).map_err(|error| unreadable(&error))?;
+        self.shared().difference.check()?;
+        let (data, version) = self.encoded(command)?;
         if version > self.member.proposer.version() {
             return Err(self.member.proposer.lacks_version(version));
         }
         Ok(data)
+    }
+
+    /// The command as an entry's data, and the version that it needs.
+    fn encoded(&self, command: &S::Command) -> Result<(Bytes, u32), Error> {
+        let lowest = self.shared().renames.version_of_commands::<S>();
+        codec::encode_command_from::<S>(command, lowest)
+            .map_err(|error| Error::Encoding { reason: error.to_string() })
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared<S>> {
@@ -269,10 +281,6 @@ impl<S: Service> Node<S> {
         let node = self.clone();
         Call::spawn(move || work(&node))
     }
-}
-
-fn unreadable(error: &CodecError) -> Error {
-    Error::Encoding { reason: error.to_string() }
 }
 
 impl<S: Service> Clone for Node<S> {

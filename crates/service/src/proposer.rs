@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use oarlock_raftnode::levels::SERVICE_MIGRATIONS;
+use oarlock_raftnode::requests::Results;
 use oarlock_raftnode::sessions::Outcome;
-use oarlock_raftnode::{Applied, Bytes, Levels, NodeEnd, NodeHandle, ProposeError, Results};
+use oarlock_raftnode::{Applied, Bytes, Levels, NodeEnd, NodeHandle, ProposeError};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use crate::findings::Difference;
 use crate::migration::Versions;
 use crate::queue::{Command, Queue};
 use crate::{Call, Error};
@@ -37,6 +39,7 @@ pub(crate) struct Proposer<O> {
 struct Shared<O> {
     state: Mutex<State<O>>,
     has_work: Condvar,
+    difference: Arc<Difference>,
 }
 
 struct State<O> {
@@ -50,9 +53,10 @@ impl<O: Send + 'static> Proposer<O> {
     pub(crate) fn start(
         handle: NodeHandle<Output<O>>,
         versions: Arc<Versions>,
+        difference: Arc<Difference>,
     ) -> io::Result<Arc<Self>> {
         let state = Mutex::new(State { queue: Queue::new(), is_idle: false, end: None });
-        let shared = Arc::new(Shared { state, has_work: Condvar::new() });
+        let shared = Arc::new(Shared { state, has_work: Condvar::new(), difference });
         let request_timeout = handle.config().effective_request_timeout().min(MAX_TIMEOUT);
         let proposer =
             Arc::new(Self { handle, request_timeout, versions, results: shared.clone(), shared });
@@ -82,6 +86,11 @@ impl<O: Send + 'static> Proposer<O> {
             self.shared.has_work.notify_one();
         }
         call
+    }
+
+    /// The answer to a command that was proposed without a session.
+    pub(crate) fn answer_of(&self, outcome: Output<O>) -> Result<O, Error> {
+        self.shared.vetted(outcome).into_output().flatten().ok_or(Error::Answer)
     }
 
     /// The highest version of commands that may be proposed (V2, V9).
@@ -194,11 +203,23 @@ impl<O: Send + 'static> Proposer<O> {
     }
 }
 
+impl<O> Shared<O> {
+    /// A state that differs gives no answer, even to a command that was proposed before that was known (V13).
+    fn vetted(&self, outcome: Output<O>) -> Output<O> {
+        match outcome {
+            Outcome::Applied(_) | Outcome::Repeated(_) if self.difference.is_found() => {
+                Outcome::Applied(None)
+            }
+            other => other,
+        }
+    }
+}
+
 impl<O: Send> Results<Output<O>> for Shared<O> {
     fn take(&self, results: Vec<(u64, Result<Applied<Output<O>>, ProposeError>)>) {
         let mut state = self.state.lock();
         for (number, result) in results {
-            state.queue.handle(number, result.map(|applied| applied.output));
+            state.queue.handle(number, result.map(|applied| self.vetted(applied.output)));
         }
         if state.queue.has_attempt() {
             self.has_work.notify_one();

@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use oarlock_raftnode::error::Busy;
 use oarlock_raftnode::sessions::{ClientId, Outcome, Refusal, Request, SessionCommand};
-use oarlock_raftnode::{Busy, Bytes, NodeEnd, ProposeError};
+use oarlock_raftnode::{Bytes, NodeEnd, ProposeError};
 
 use crate::call::Resolver;
 use crate::machine::SESSION_LIMITS;

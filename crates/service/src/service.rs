@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 ///
 /// Some values do not survive a round trip through serde: an untagged enum comes back as the first variant that accepts
 /// it, and in a command `Some(None)` and `Some(())` come back as `None`. A command with such a value is refused, with
-/// the path of the field. If the state contains such an enum, the next snapshot reports it with the event
+/// the path of the field. If the state contains such an enum, snapshots and backups are refused, with the event
 /// [`SnapshotFault`](crate::NodeEvent::SnapshotFault). Only differences that serde sees are found this way; `simulate`
 /// compares with `==`.
 ///
@@ -47,7 +47,8 @@ use serde::de::DeserializeOwned;
 ///   change it. The default must not read a clock or be random.
 /// - **A changed rule.** Keep both rules, and choose by [`Entry::version`] in [`apply_at`](Self::apply_at).
 /// - **A renamed field or variant.** Keep the stored name, with `#[serde(rename = "old")]`. An `alias` reads the old
-///   name but writes the new one, which old members do not know.
+///   name but writes the new one, which old members do not know. So it makes all commands of an upgraded member wait
+///   for the new version, and its snapshots end the rollback.
 /// - **A changed type.** Old members have to read what the new type writes. They do for a wider integer up to 64 bits,
 ///   while the values fit. They do not for another kind of value, as from `u64` to `u128`, a float or a decimal, or
 ///   from a tuple variant to a struct variant. Nor do they read a longer tuple, and no warning says so. For those,
@@ -57,9 +58,10 @@ use serde::de::DeserializeOwned;
 /// - **A migration that is no longer needed.** Replace it by [`REMOVED_MIGRATION`](Self::REMOVED_MIGRATION).
 ///
 /// A new version that would drop a stored value [does not start](crate::Error::Upgrade), unless your own code or
-/// `#[serde(other)]` converts the value. One that writes a stored value as another kind of value logs a warning. A
-/// member ends if it meets an unknown field in data of its own version, because that shows that `VERSION` was not
-/// raised. `simulate_upgrade` (feature `testing`) finds the other mistakes.
+/// `#[serde(other)]` converts the value. Nor does one that [cannot be checked](Self::UNCHECKED_UPGRADE). One that
+/// writes a stored value as another kind of value logs a warning. A member ends if it meets an unknown field in data of
+/// its own version, because that shows that `VERSION` was not raised. `simulate_upgrade` (feature `testing`) finds the
+/// other mistakes.
 ///
 /// ```
 /// use oarlock_service::Service;
@@ -111,8 +113,10 @@ use serde::de::DeserializeOwned;
 /// `VecDeque`, `LinkedList`, slices and tuples. A member takes part only while its `VERSION` equals the cluster's
 /// version.
 ///
-/// A restarted member also compares the state that it replays with its own last hash in the log, and logs an error if
-/// they differ. For that, a sole member takes the hash too, if it has applied a command since the last one.
+/// A second hash ignores the order within all sequences. A member that differs from the majority in that one
+/// [stops answering](crate::Error::Differs). A restarted member [does not start](crate::Error::Replay) if its replay
+/// misses its own last hash in the log. For that, a sole member takes hashes too, if it has applied a command since the
+/// last ones.
 ///
 /// # Large states
 ///
@@ -196,14 +200,22 @@ pub trait Service: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
     ///
     /// The program refuses a directory or a backup whose state has not run that migration, and names the version to go
     /// through. A new cluster begins as if it had run. Without this constant, the program cannot tell that a state
-    /// lacks the migration, so it logs a warning when it loads one that has run a migration which it does not know,
-    /// or whose version in force is more than one behind. `simulate_upgrade` fails if the old program has or names a
+    /// lacks the migration, so it refuses to upgrade one that has run a migration which it does not know. It warns of
+    /// one whose version in force is more than one behind. `simulate_upgrade` fails if the old program has or names a
     /// migration that the new one neither has nor names.
     ///
     /// If a cluster was bootstrapped after the migration was removed, and without this constant, do not set it yet: the
-    /// program would refuse that cluster's data. First release a version `N` with the empty migration `(N, |_| {})`. In
+    /// program would refuse that cluster's data. First release a version `N` with the empty migration `(N, |_| {})`,
+    /// and with [`UNCHECKED_UPGRADE`](Self::UNCHECKED_UPGRADE) at `N` if other clusters have run the removed one. In
     /// the version after it, remove that migration, and set this constant to `N`.
     const REMOVED_MIGRATION: u32 = 0;
+
+    /// The one [`VERSION`](Self::VERSION) whose upgrade may start although it cannot be checked. That is so if stored
+    /// data decodes to another value each time, as with a default that reads a clock, or if the state has run a
+    /// migration that the program neither has nor names in [`REMOVED_MIGRATION`](Self::REMOVED_MIGRATION). A narrower
+    /// type then goes unnoticed, so change no type in that version. Write the number itself, so that the next version
+    /// is checked again.
+    const UNCHECKED_UPGRADE: u32 = 0;
 
     /// Whether `clone` shares the state's structure, as `Arc` and the collections of `imbl` or `rpds` do, and so cannot
     /// overflow the stack. Snapshots and comparisons then block commands only for that `clone`.

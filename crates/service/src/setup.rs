@@ -3,24 +3,24 @@
 use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use std::{fmt, io};
 
 use oarlock_raftnode::membership::check_peer_url;
 use oarlock_raftnode::transport::TcpOptions;
 #[cfg(feature = "tls")]
 use oarlock_raftnode::transport::tls::{Tls, TlsOptions};
-use oarlock_raftnode::{
-    Config, Levels, NodeBuilder, NodeSetup, SnapshotId, StartMode, StateMachine,
-};
+use oarlock_raftnode::{Config, Levels, NodeSetup, SnapshotId, StartMode, StateMachine};
 
-use crate::machine::{self, SessionedMachine};
+use crate::machine::{self, SessionedMachine, Shared};
 use crate::{BackupReport, Call, Error, Handle, Node, Service, backup, migration};
 
 /// Several members can be invited before the first has caught up.
 const MAX_LEARNERS: u64 = 8;
 /// How often the members compare their states (V10).
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a start waits for the check of its replay. A later refusal ends the member.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The settings of a member that has not been started yet, from [`Node::at`].
 ///
@@ -37,6 +37,7 @@ pub struct Setup<S> {
     transport: TcpOptions,
     /// The certificate, its key, and the trusted CAs.
     tls: Option<[PathBuf; 3]>,
+    accepted_replay: Option<u64>,
     service: PhantomData<fn() -> S>,
 }
 
@@ -53,6 +54,7 @@ impl<S: Service> Setup<S> {
                 .comparison_interval(COMPARISON_INTERVAL),
             transport: TcpOptions::new(),
             tls: None,
+            accepted_replay: None,
             service: PhantomData,
         }
     }
@@ -166,7 +168,8 @@ impl<S: Service> Setup<S> {
 
     /// Bootstraps a new cluster from a [backup](Node::backup), in an empty directory. All initial members need the same
     /// file and the same list. Stop the old cluster first. Restart the member with [`start`](Self::start),
-    /// [`found`](Self::found) or [`join`](Self::join).
+    /// [`found`](Self::found) or [`join`](Self::join): this call refuses a directory with data, so that an old state is
+    /// never taken for the restored one.
     pub fn restore(self, path: impl Into<PathBuf>, founders: &[impl AsRef<str>]) -> Call<Node<S>> {
         let path = anchored(path.into());
         self.launch(founders, move |node, founders, mut machine| {
@@ -180,7 +183,15 @@ impl<S: Service> Setup<S> {
             machine.level_changed(content.version);
             let restored = machine.restore(SnapshotId::default(), &mut &content.bytes[..]);
             restored.map_err(|error| failed(io::Error::new(io::ErrorKind::InvalidData, error)))?;
-            Ok(node.restore(founders, content.version, &mut content, machine)?)
+
+            // The backup does not say which terms its cluster has reached (V11).
+            let seconds = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+            Ok(node.restored_term(seconds).restore(
+                founders,
+                content.version,
+                &mut content,
+                machine,
+            )?)
         })
     }
 
@@ -216,6 +227,14 @@ impl<S: Service> Setup<S> {
         self.config(|config| config.max_levels(Levels { machine: version, ..Levels::ALL }))
     }
 
+    /// Starts although the replay of the log builds another state at this entry, as [`Error::Replay`] has reported.
+    /// Commands that were answered may so get another effect. The start takes a snapshot, which makes that final. A
+    /// later replay is checked at another entry, so the call may stay in the program.
+    pub const fn accept_replay(mut self, index: u64) -> Self {
+        self.accepted_replay = Some(index);
+        self
+    }
+
     /// Changes the node's settings, such as its heartbeats and the frequency of snapshots.
     pub fn config(mut self, change: impl FnOnce(Config) -> Config) -> Self {
         self.config = change(self.config);
@@ -249,7 +268,13 @@ impl<S: Service> Setup<S> {
                 check_url(url, has_tls)?;
             }
 
-            let node = self.node.config(self.config).builder(NodeBuilder::for_service);
+            let (machine, shared) = machine::new(&self.dir);
+            if let Some(index) = self.accepted_replay {
+                shared.replay.accepted.get_or_init(|| index);
+            }
+
+            let state = Arc::clone(&shared);
+            let node = self.node.config(self.config).builder(|builder| builder.for_service(state));
             let node = match self.tls {
                 // With an `https` URL, only holders of a trusted certificate can ask to join (V5).
                 #[cfg(feature = "tls")]
@@ -262,13 +287,30 @@ impl<S: Service> Setup<S> {
                 _ => node.transport(self.transport),
             };
 
-            let (machine, shared) = machine::new(&self.dir);
             let checked = Arc::clone(&shared);
             let node =
                 node.check(move |log, reached| migration::check_upgrade(&checked, log, reached));
-            Node::new(begin(node, &urls, machine)?, shared, has_tls)
+            let begun =
+                begin(node, &urls, machine).and_then(|handle| await_replay(handle, &shared));
+            shared.replay.check()?;
+            Node::new(begun?, shared, has_tls)
         })
     }
+}
+
+/// Waits for the check of the replay (V14), and for the snapshot if it has accepted another state.
+fn await_replay<S: Service>(handle: Handle<S>, shared: &Shared<S>) -> Result<Handle<S>, Error> {
+    let Some(&index) = shared.replay.checked.get() else { return Ok(handle) };
+    let _ = handle.until_applied(index, REPLAY_TIMEOUT).wait(); // the member's calls report any other end
+
+    if let Err(refusal) = shared.replay.check() {
+        handle.shutdown(); // so that the earlier program finds the directory and the port free
+        return Err(refusal);
+    }
+    if shared.replay.differs.get().is_some() {
+        let _ = handle.snapshot_now(REPLAY_TIMEOUT).wait(); // the node reports and repeats a snapshot that fails
+    }
+    Ok(handle)
 }
 
 /// The name by which members tell their service from another (M17).

@@ -4,7 +4,7 @@
 //! in one [`History`], which compares them with `==`, and a simulated snapshot only names a record there.
 
 use std::any::Any;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt::{self, Debug};
 use std::io;
 use std::ops::Range;
@@ -195,9 +195,9 @@ where
         };
 
         let record = &self.records[known];
-        let (what, one, other) = match &record.answer {
-            _ if !is_same(&record.state, state) => ("states", shown(&record.state), shown(state)),
-            Some(first) if !is_same(first, &answer) => ("answers", shown(first), shown(&answer)),
+        let (what, [one, other]) = match &record.answer {
+            _ if !is_same(&record.state, state) => ("states", shown_apart(&record.state, state)),
+            Some(first) if !is_same(first, &answer) => ("answers", shown_apart(first, &answer)),
             _ if codec::fingerprint(&record.state).ok() != codec::fingerprint(state).ok() => {
                 return Err(format!(
                     "serde sees a difference between equal states, which members would report: {}. Look for a \
@@ -361,6 +361,10 @@ where
         self.state = history.note(state)?;
         Ok(())
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 struct RecordNumber(usize);
@@ -377,15 +381,12 @@ fn survives<T: Debug + PartialEq + Serialize>(
     value: &T,
     again: Result<T, CodecError>,
 ) -> Result<T, String> {
-    let after = match again {
+    let [before, after] = match again {
         Ok(again) if is_same(value, &again) => return Ok(again),
-        Ok(again) => shown(&again),
-        Err(error) => error.to_string(),
+        Ok(again) => shown_apart(value, &again),
+        Err(error) => [shown(value), error.to_string()],
     };
-    Err(format!(
-        "the {what} does not survive serde.\n  before: {}\n  after:  {after}",
-        shown(value)
-    ))
+    Err(format!("the {what} does not survive serde.\n  before: {before}\n  after:  {after}"))
 }
 
 /// A value that holds a NaN is not equal to itself, so what serde sees of it counts.
@@ -419,6 +420,24 @@ fn shown(value: &impl Debug) -> String {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text,
     }
+}
+
+/// Shows two values from shortly before their first difference. Hash maps print in any order, so the first line of
+/// their long form counts that the other lacks.
+fn shown_apart<T: Debug>(one: &T, other: &T) -> [String; 2] {
+    let short = [one, other].map(shown);
+    if short.iter().all(|text| text.chars().count() <= SHOWN.0) {
+        return short;
+    }
+
+    let texts = [one, other].map(|value| format!("{value:#?}"));
+    let lines = texts.each_ref().map(|text| text.lines().map(str::trim).collect::<Vec<_>>());
+    let first = lines[0].iter().zip(&lines[1]).take_while(|(one, other)| one == other).count();
+    [0, 1].map(|side| {
+        let theirs: HashSet<_> = lines[1 - side].iter().collect();
+        let at = lines[side].iter().position(|line| !theirs.contains(line)).unwrap_or(first);
+        format!("...{}", shown(&format_args!("{}", lines[side][at.saturating_sub(4)..].join(" "))))
+    })
 }
 
 fn shown_command<S: Service<Command: Debug>>(entry: &[u8]) -> String {

@@ -11,6 +11,7 @@
 //! later commands would otherwise be in the snapshot, and be applied to it again. After the first difference, the
 //! member encodes the state itself, while commands wait.
 
+use std::cell::Cell;
 use std::io::{self, BufReader, Seek};
 use std::ops::Deref;
 use std::panic::resume_unwind;
@@ -20,17 +21,14 @@ use std::sync::{Arc, RwLockReadGuard, mpsc};
 use std::thread::{self, JoinHandle};
 
 use oarlock_raftnode::SnapshotView;
-use tempfile::SpooledTempFile;
 
 use crate::Service;
 use crate::codec::{self, CodecError, Form, Original};
 use crate::machine::Shared;
-
-/// A longer encoding waits for its check in a temporary file.
-const MAX_SPOOLED_IN_MEMORY: usize = 4 << 20;
+use crate::spool::Spool;
 
 /// An encoded state, and what is wrong with it.
-type Encoded = io::Result<(SpooledTempFile, Option<CodecError>)>;
+type Encoded = io::Result<(Spool, Option<CodecError>)>;
 
 /// The node logs it as the cause of the discarded snapshot, and a backup when its second attempt has succeeded.
 pub(crate) const UNFAITHFUL_CLONE: &str = "a snapshot or backup of a clone did not have the state's value, so it is \
@@ -38,12 +36,21 @@ pub(crate) const UNFAITHFUL_CLONE: &str = "a snapshot or backup of a clone did n
     everything that commands change: look for an `Arc` around a `Mutex`, an `RwLock` or an atomic. If the next \
     snapshot reports a value that changes when it is loaded, that value is the cause instead";
 
+thread_local! {
+    /// Set on the thread that writes a backup, since a view does not know its purpose.
+    pub(crate) static BACKUP_ACCEPTS_CHANGE: Cell<Option<bool>> = const { Cell::new(None) };
+}
+
 /// What a member's views need to know about its state, without keeping the state in memory.
 #[derive(Default)]
 pub(crate) struct CloneCheck {
     /// Counts the changes of the state, before each begins.
     pub(crate) changes: AtomicU64,
     has_failed: AtomicBool,
+    /// How many callers wait for a snapshot that may change a value.
+    pub(crate) accepting_callers: AtomicU64,
+    /// Whether the last snapshot was such a one.
+    pub(crate) has_stored_change: AtomicBool,
 }
 
 impl CloneCheck {
@@ -57,6 +64,8 @@ impl CloneCheck {
 pub(crate) struct View {
     encoder: Option<io::Result<JoinHandle<Encoded>>>,
     fault: Option<CodecError>,
+    /// Whether it may change a value, if it becomes a snapshot.
+    is_accepted: bool,
     clone_check: Arc<CloneCheck>,
 }
 
@@ -69,7 +78,8 @@ impl View {
             .name("oarlock-encode".into())
             .spawn(move || encode(shared, copying, form, dir));
         let _ = copied.recv(); // it ends when the sender is dropped
-        Self { encoder: Some(encoder), fault: None, clone_check }
+        let is_accepted = clone_check.accepting_callers.load(SeqCst) > 0;
+        Self { encoder: Some(encoder), fault: None, is_accepted, clone_check }
     }
 }
 
@@ -94,7 +104,7 @@ fn encode<S: Service>(
     form: Form,
     dir: PathBuf,
 ) -> Encoded {
-    let mut spool = tempfile::spooled_tempfile_in(MAX_SPOOLED_IN_MEMORY, dir);
+    let mut spool = Spool::in_dir(dir);
     let check = Arc::clone(&shared.clone_check);
     let state = shared.state.read().map_err(|_| io::Error::other("`apply` has panicked"))?;
     if check.has_failed() {
@@ -120,8 +130,8 @@ fn encode<S: Service>(
 }
 
 impl SnapshotView for View {
-    /// Fails unless the snapshot can be read again, because the log would be released for it (V4). A changed value is
-    /// no reason: the log would grow for as long as the state has it.
+    /// Fails if the snapshot cannot be read again, or is known to change a value, because the log would be released for
+    /// it (V4).
     fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
         let encoder =
             self.encoder.take().ok_or_else(|| io::Error::other("it was written before"))??;
@@ -132,8 +142,19 @@ impl SnapshotView for View {
         }
 
         self.fault = fault;
-        if !matches!(self.fault, None | Some(CodecError::Changed(_))) {
+        let backup_accepts = BACKUP_ACCEPTS_CHANGE.get();
+        let is_stored = match self.fault {
+            None | Some(CodecError::MayChange(_)) => true,
+            Some(CodecError::Changed(_)) => backup_accepts.unwrap_or(self.is_accepted),
+            Some(_) => false,
+        };
+        if !is_stored {
             return Err(io::Error::other(self.fault().unwrap_or_default()));
+        }
+
+        if backup_accepts.is_none() {
+            let is_changed = matches!(self.fault, Some(CodecError::Changed(_)));
+            self.clone_check.has_stored_change.store(is_changed, SeqCst);
         }
         spool.rewind()?;
         io::copy(&mut BufReader::with_capacity(64 << 10, spool), to).map(drop)
@@ -142,8 +163,14 @@ impl SnapshotView for View {
     fn fault(&self) -> Option<String> {
         self.fault.as_ref().map(|fault| match fault {
             CodecError::Changed(_) => format!(
-                "the state changes when it is loaded from a snapshot or a backup: {fault}. Replace the value with a \
-                 command, before a member restarts"
+                "the state changes when it is loaded from a snapshot or a backup: {fault}. Neither is stored, and \
+                 the log grows, until a command has replaced the value. To give the value up instead, call \
+                 `Node::snapshot_accepting_change` or `Node::backup_accepting_change`. Of a stopped member, copy the \
+                 directory"
+            ),
+            CodecError::MayChange(_) => format!(
+                "the state may change when it is loaded from a snapshot or a backup: {fault}. If it does, replace the \
+                 value with a command, before a member restarts"
             ),
             CodecError::Nested => format!(
                 "the state cannot be stored yet: {fault}. No snapshot or backup succeeds until the cluster has that \

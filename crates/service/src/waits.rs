@@ -1,5 +1,6 @@
 //! The thread `oarlock-wait`, which completes the calls that wait for the state, for leadership, or for a fenced
 //! command. It starts with the first of them, sleeps until something changes, and then looks at all of them.
+//! A new one alone is looked at by itself.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
@@ -9,16 +10,19 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Instant;
 
-use oarlock_raftnode::{NodeEnd, NodeEvent, NodeHandle, Pending, Subscription, WaitError};
+use oarlock_raftnode::error::WaitError;
+use oarlock_raftnode::status::{NodeEvent, Subscription};
+use oarlock_raftnode::{NodeEnd, NodeHandle, Pending};
 use parking_lot::Mutex;
 
+use crate::findings::Difference;
 use crate::{Call, Error};
 
 /// What a task knows when it is polled.
 pub(crate) struct Turn<'a> {
     /// Wakes the thread.
     pub(crate) context: Context<'a>,
-    /// The term in which this member leads, with all earlier commands applied.
+    /// The term in which this member leads, with all earlier commands applied, unless its state differs (V13).
     pub(crate) leads_in: Option<u64>,
     pub(crate) end: Option<NodeEnd>,
     pub(crate) now: Instant,
@@ -39,29 +43,51 @@ struct Task {
     deadline: Option<Instant>,
 }
 
-#[derive(Default)]
 pub(crate) struct Waits(Arc<Inbox>);
 
-#[derive(Default)]
 struct Inbox {
+    difference: Arc<Difference>,
     /// The tasks that the thread has yet to take, and the member's end once the thread has seen it.
     new: Mutex<(Vec<Task>, Option<NodeEnd>)>,
     thread: OnceLock<Thread>,
     /// Set before a task first reads the state. So a later change of the state sees it, through the state's lock.
     has_tasks: AtomicBool,
+    /// Whether anything but the arrival of a task has happened since the thread last looked at all.
+    has_changed: AtomicBool,
+}
+
+impl Inbox {
+    fn unpark(&self) {
+        self.thread.get().inspect(|thread| thread.unpark());
+    }
+
+    fn note_change(&self) {
+        self.has_changed.store(true, Ordering::SeqCst);
+        self.unpark();
+    }
 }
 
 impl Wake for Inbox {
     fn wake(self: Arc<Self>) {
-        self.thread.get().inspect(|thread| thread.unpark());
+        self.note_change();
     }
 }
 
 impl Waits {
+    pub(crate) fn new(difference: Arc<Difference>) -> Self {
+        Self(Arc::new(Inbox {
+            difference,
+            new: Mutex::default(),
+            thread: OnceLock::new(),
+            has_tasks: false.into(),
+            has_changed: false.into(),
+        }))
+    }
+
     /// The state or its version has changed.
     pub(crate) fn wake(&self) {
         if self.0.has_tasks.load(Ordering::SeqCst) {
-            self.0.thread.get().inspect(|thread| thread.unpark());
+            self.0.note_change();
         }
     }
 
@@ -111,7 +137,7 @@ impl Waits {
 
         new.0.push(Task { poll, deadline });
         drop(new);
-        Arc::clone(&self.0).wake();
+        self.0.unpark();
         call
     }
 }
@@ -119,36 +145,68 @@ impl Waits {
 fn run(inbox: &Arc<Inbox>, mut events: Subscription, mut end: Pending<NodeEnd, WaitError>) {
     let waker = Waker::from(Arc::clone(inbox));
     let mut turn = Turn::new(&waker);
-    let mut tasks = Vec::new();
+    let mut tasks = Tasks::default();
+    let mut leads_in = None;
     while turn.end.is_none() {
+        // Taken first, so that a later change causes another turn.
+        let has_changed = inbox.has_changed.swap(false, Ordering::SeqCst);
         while let Poll::Ready(Some(event)) = pin!(events.recv()).poll(&mut turn.context) {
             match event {
-                NodeEvent::LeadershipGained { term } => turn.leads_in = Some(term),
-                NodeEvent::LeadershipLost { .. } => turn.leads_in = None,
+                NodeEvent::LeadershipGained { term } => leads_in = Some(term),
+                NodeEvent::LeadershipLost { .. } => leads_in = None,
                 _ => {}
             }
         }
         if let Poll::Ready(end) = Pin::new(&mut end).poll(&mut turn.context) {
-            turn.leads_in = None;
+            leads_in = None;
             turn.end = Some(end.unwrap_or(NodeEnd::Stopped));
         }
 
         let mut new = inbox.new.lock();
-        tasks.append(&mut new.0);
+        let arrived = std::mem::take(&mut new.0);
         new.1.clone_from(&turn.end);
         drop(new);
 
         turn.now = Instant::now();
-        inbox.has_tasks.store(!tasks.is_empty(), Ordering::SeqCst);
-        // A condition that panics fails its own call, when its task is dropped.
-        tasks.retain_mut(|task| {
-            !catch_unwind(AssertUnwindSafe(|| (task.poll)(&mut turn))).unwrap_or(true)
-        });
+        inbox.has_tasks.store(!tasks.waiting.is_empty() || !arrived.is_empty(), Ordering::SeqCst);
+        turn.leads_in = leads_in.filter(|_| !inbox.difference.is_found());
+        tasks.poll(arrived, has_changed || turn.end.is_some(), &mut turn);
 
-        match tasks.iter().filter_map(|task| task.deadline).min() {
+        match tasks.next_deadline {
             Some(next) => thread::park_timeout(next.saturating_duration_since(Instant::now())),
             None if turn.end.is_none() => thread::park(),
             None => {}
         }
     }
+}
+
+/// The tasks of the thread.
+#[derive(Default)]
+struct Tasks {
+    waiting: Vec<Task>,
+    next_deadline: Option<Instant>,
+    /// How many were left when all were last polled. Once there are twice as many, those of dropped calls are freed.
+    last_left: usize,
+}
+
+impl Tasks {
+    /// Polls the tasks that have `arrived`, and the others if there is a reason.
+    fn poll(&mut self, mut arrived: Vec<Task>, has_changed: bool, turn: &mut Turn<'_>) {
+        let is_due = self.next_deadline.is_some_and(|next| next <= turn.now);
+        if has_changed || is_due || self.waiting.len() > 2 * self.last_left {
+            self.next_deadline = poll_each(&mut self.waiting, turn);
+            self.last_left = self.waiting.len();
+        }
+
+        let next = poll_each(&mut arrived, turn);
+        self.next_deadline = self.next_deadline.into_iter().chain(next).min();
+        self.waiting.append(&mut arrived);
+    }
+}
+
+/// Removes the tasks that are over. Returns the first deadline of the others.
+fn poll_each(tasks: &mut Vec<Task>, turn: &mut Turn<'_>) -> Option<Instant> {
+    // A condition that panics fails its own call, when its task is dropped.
+    tasks.retain_mut(|task| !catch_unwind(AssertUnwindSafe(|| (task.poll)(turn))).unwrap_or(true));
+    tasks.iter().filter_map(|task| task.deadline).min()
 }

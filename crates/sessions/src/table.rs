@@ -121,7 +121,7 @@ impl SessionTable {
     }
 
     pub(crate) fn open(&mut self, ClientId { index, token }: ClientId) {
-        self.forget(index); // a session of the cluster from whose backup this one was founded
+        self.forget(index); // a session of the cluster from whose backup this one was bootstrapped
         let client = Client {
             token,
             finished: 0,

@@ -96,6 +96,7 @@ fn a_forgotten_session_is_never_taken_for_a_new_one() {
             Outcome::Refused(Refusal::UnknownClient(oldest.client))
         );
         assert_eq!(replica.request(&recent), Outcome::Repeated(2));
+
         let stranger = ClientId::new(recent.client.index, recent.client.token + 1);
         let outcome = replica.request(&Request::new(stranger, 1, 0, "a"));
         assert_eq!(
@@ -187,18 +188,21 @@ fn commands_and_records_of_sessions_keep_their_bytes() {
     let client = ClientId::new(2, TOKEN);
     assert_eq!(ClientId::new(10, 255).to_string().parse(), Ok(ClientId::new(10, 255)));
     assert!("10".parse::<ClientId>().is_err());
+
     let commands = [
         SessionCommand::Limits(Limits::new(3, 4, 500)),
         SessionCommand::Open(client.token),
         SessionCommand::Request(Request::new(client, 2, 1, "a")),
         SessionCommand::Close(ClientId::new(9, 9)),
     ];
+
     let mut replica = Replica::in_memory();
     let mut lines = String::new();
     for command in commands {
         replica.apply(&command);
         lines += &format!("{:x}\n", command.encode());
     }
+
     lines += &format!("{:x}\n", Bytes::from(image(&mut replica.machine)));
     assert_eq!(lines, include_str!("../tests/golden/sessions-1.hex"));
     assert_eq!(Limits::default(), Limits::new(4096, 1024, 64 << 20));

@@ -12,8 +12,12 @@ mod config;
 pub use config::{Authority, IssueError, Issued, Request};
 #[cfg(feature = "rustls")]
 pub use config::{
-    Certificate, HandshakeFault, Role, Tls, TlsError, TlsOptions, TlsVersion, anonymous_dialler,
+    Certificate, HandshakeFault, RevocationCheck, Role, Tls, TlsError, TlsOptions, TlsVersion,
+    Usage, Validity, anonymous_dialler,
 };
+
+#[doc(hidden)]
+pub mod chain;
 
 #[doc(hidden)]
 pub mod half_open;

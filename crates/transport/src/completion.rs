@@ -1,10 +1,12 @@
 //! Reports the outcome of each snapshot exactly once, and limits how many are sent at a time.
 
+use std::borrow::Borrow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::counters::Counters;
 use crate::{SnapshotDone, SnapshotSendError};
 
 /// How many snapshots may be sent at once (O10; etcd's `maxInFlightMsgSnap`).
@@ -23,6 +25,22 @@ impl SnapshotCompletion {
         if let Some(done) = self.0.take() {
             done(result);
         }
+    }
+
+    /// Counts and reports the result of the transfer that has this `permit`. The permit is dropped first, so that
+    /// `done` can send the next snapshot.
+    pub(crate) fn finish(
+        self,
+        result: Result<(), SnapshotSendError>,
+        counters: &Counters,
+        permit: impl Borrow<SnapshotPermit>,
+    ) {
+        counters.peer(permit.borrow().peer, |stats| match &result {
+            Ok(()) => stats.snapshots_sent += 1,
+            Err(_) => stats.snapshots_failed += 1,
+        });
+        drop(permit);
+        self.report(result);
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use crate::log;
 use crate::{Handler, Refusal, SnapshotEnvelope};
 
 /// How long the last bytes are held back for a source that neither ends nor continues, such as an open socket. A

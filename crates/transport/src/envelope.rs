@@ -116,9 +116,6 @@ pub struct SnapshotEnvelope {
 
 impl SnapshotEnvelope {
     /// The `len` of content that ends when its reader returns `Ok(0)`. The receiver's handler gets the same `len`.
-    ///
-    /// Over TCP, a receiver of preview 1 needs the length:
-    /// [`SnapshotSendError::LengthRequired`](crate::SnapshotSendError::LengthRequired).
     pub const UNKNOWN_LEN: u64 = u64::MAX;
 
     /// Describes a snapshot for member `to`, with `len` bytes of content.

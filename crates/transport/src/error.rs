@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::{FrameError, Refusal, Stranger};
+use crate::{ForeignProtocol, FrameError, Refusal};
 
 /// What is wrong with a message that arrived intact. It is the sender's fault, found by
 /// [`Handler::receive`](crate::Handler::receive).
@@ -48,7 +48,7 @@ impl FrameFault {
     }
 }
 
-/// Why a peer could not be added or updated. The caller's configuration is wrong; nothing was changed.
+/// Why a peer could not be added or updated. Nothing was changed.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PeerError {
@@ -84,9 +84,12 @@ pub enum PeerError {
     /// The transport has stopped, or is stopping.
     #[error("the transport has stopped")]
     Stopped,
+    /// The operating system cannot start the peer's threads at present. Add the peer again later.
+    #[error("no thread can be started for the peer: try again, or raise the limit of threads")]
+    NoThread,
 }
 
-crate::chain::debug_as_message!(PeerError);
+oarlock_tls::debug_as_message!(PeerError);
 
 /// Why sending a snapshot failed. The receiver has not accepted it, except perhaps after [`Lost`](Self::Lost) and
 /// [`NoAnswer`](Self::NoAnswer), when its answer did not arrive.
@@ -151,10 +154,6 @@ pub enum SnapshotSendError {
     /// The transport stopped, or the sending thread panicked.
     #[error("the transport stopped")]
     Stopped,
-    /// The envelope has [`UNKNOWN_LEN`](crate::SnapshotEnvelope::UNKNOWN_LEN), and the receiver's version needs the
-    /// length. No content was read. Upgrade the receiver, or declare the length.
-    #[error("the receiver needs the length of a snapshot in advance: upgrade it")]
-    LengthRequired,
 }
 
 /// Why a query was not answered. The error is that of the last URL that was tried.
@@ -184,12 +183,12 @@ pub enum QueryError {
         source: io::Error,
     },
     /// The process at this URL is no Oarlock member. Check the URL.
-    #[error("{url} {stranger}")]
-    Stranger {
+    #[error("{url} {protocol}")]
+    ForeignProtocol {
         /// The URL that was tried.
         url: String,
         /// The protocol that it speaks.
-        stranger: Stranger,
+        protocol: ForeignProtocol,
     },
     /// No TLS connection could be made: one side does not accept the other's certificate, or has none.
     #[error("{url}: no TLS connection: {reason}")]
@@ -217,4 +216,4 @@ pub enum QueryError {
     },
 }
 
-crate::chain::debug_as_message!(QueryError);
+oarlock_tls::debug_as_message!(QueryError);

@@ -17,7 +17,8 @@ pub const QUERY_MEMBERS: &str = "members";
 /// the thread that called it, which is logged. The peer can then open an accepted connection again, but a lane whose
 /// thread has ended never dials again.
 pub trait Handler: Send + Sync + 'static {
-    /// This member's hello for the peer, sent in each handshake. It is opaque to the transport, and at most 4 KiB long.
+    /// This member's hello for the peer, sent in each handshake. It is opaque to the transport. Over TCP, a hello of
+    /// more than 4 KiB fails the handshake.
     fn hello(&self, peer: u64) -> Bytes;
 
     /// Decides at each handshake whether to admit a peer, whichever side dialled. Protocol version, cluster and ids

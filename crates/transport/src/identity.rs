@@ -131,6 +131,7 @@ impl PeerInfo {
 }
 
 /// A number from the system's randomness, which no generator of the program affects.
+/// A number from the system, which a forked process does not repeat.
 pub(crate) fn random_id() -> u64 {
-    std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ())
+    getrandom::u64().expect("the system has random numbers")
 }

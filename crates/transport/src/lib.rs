@@ -18,8 +18,6 @@ pub use handler::{Handler, QUERY_MEMBERS};
 mod refusal;
 pub use refusal::Refusal;
 
-mod chain;
-
 mod error;
 pub use error::{FrameFault, PeerError, QueryError, SnapshotSendError};
 
@@ -30,12 +28,10 @@ mod stats;
 pub use stats::{PeerStats, Stats};
 
 mod codec;
-pub use codec::{FrameError, PREFACE_PREFIX, Stranger};
+pub use codec::{ForeignProtocol, FrameError, PREFACE_PREFIX};
 
 mod tcp;
-pub use tcp::{
-    Accepts, TcpError, TcpOptions, TcpTransport, check_peer_urls, query, query_members, query_with,
-};
+pub use tcp::{Accepts, TcpError, TcpOptions, TcpTransport, check_peer_urls, query, query_members};
 
 #[cfg(feature = "tls")]
 pub mod tls;
@@ -52,5 +48,6 @@ mod bandwidth;
 mod completion;
 mod content;
 mod counters;
+mod log;
 mod reporter;
 mod threads;

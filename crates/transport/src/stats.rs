@@ -1,6 +1,7 @@
 //! The counters of a transport.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use serde::Serialize;
 
@@ -71,4 +72,10 @@ pub struct PeerStats {
     pub snapshots_sending: u64,
     /// Snapshots that are being received from the peer now.
     pub snapshots_receiving: u64,
+    /// When the peer last answered a handshake or sent a keepalive. Only TCP records it.
+    #[serde(skip)]
+    pub last_contact: Option<Instant>,
+    /// When and why a connection to the peer last failed or ended. Only TCP records it.
+    #[serde(skip)]
+    pub last_error: Option<(Instant, String)>,
 }

@@ -9,6 +9,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
+use crate::log;
+
+const PAUSE_AFTER_PANIC: Duration = Duration::from_millis(200);
+
 /// The threads that work for one transport, and other threads while they call its handler.
 #[derive(Default)]
 pub(crate) struct Threads {
@@ -35,24 +39,6 @@ impl Threads {
         name: String,
         work: impl FnOnce() + Send + 'static,
     ) -> io::Result<()> {
-        self.start(name, "only its connection, query or snapshot has ended", work)
-    }
-
-    /// As [`spawn`](Self::spawn), for a thread that no other one replaces after a panic.
-    pub(crate) fn spawn_lasting(
-        self: &Arc<Self>,
-        name: String,
-        work: impl FnOnce() + Send + 'static,
-    ) -> io::Result<()> {
-        self.start(name, "its work is not done any more: restart this member", work)
-    }
-
-    fn start(
-        self: &Arc<Self>,
-        name: String,
-        after_panic: &'static str,
-        work: impl FnOnce() + Send + 'static,
-    ) -> io::Result<()> {
         let threads = Arc::clone(self);
         let label = name.clone();
         // The new thread registers itself. Until then, the entry of the calling thread keeps `stop` waiting.
@@ -63,13 +49,33 @@ impl Threads {
             let guard = threads.enter(&label);
             let _ = ready.send(());
             if guard.is_some() && catch_unwind(AssertUnwindSafe(work)).is_err() {
-                log::error!("the transport's thread {label} has panicked, and {after_panic}");
+                log::error!(
+                    "the transport's thread {label} has panicked, and only its connection, query or snapshot has ended"
+                );
             }
         })?;
 
         let _ = registered.recv(); // an error means that the thread has ended already
         drop(parent);
         Ok(())
+    }
+
+    /// As [`spawn`](Self::spawn), for work that no other thread takes up. After a panic, it begins again (O62).
+    pub(crate) fn spawn_lasting(
+        self: &Arc<Self>,
+        name: String,
+        work: impl Fn() + Send + 'static,
+    ) -> io::Result<()> {
+        let threads = Arc::clone(self);
+        let label = name.clone();
+        self.spawn(name, move || {
+            while catch_unwind(AssertUnwindSafe(&work)).is_err() {
+                log::error!("the transport's thread {label} has panicked, and begins again");
+                if threads.sleep(PAUSE_AFTER_PANIC) {
+                    return;
+                }
+            }
+        })
     }
 
     /// Registers the current thread until the guard is dropped. `None` if the transport is stopping.
@@ -146,6 +152,23 @@ mod tests {
         assert_eq!(threads.wait(Instant::now() + Duration::from_secs(10)), Vec::<String>::new());
         assert!(threads.spawn("late".into(), || ()).is_err());
         assert!(threads.enter("late").is_none());
+    }
+
+    #[test]
+    fn lasting_work_begins_again_after_a_panic() {
+        let threads = Threads::new();
+        let (began, beginnings) = std::sync::mpsc::channel();
+        let work = move || {
+            began.send(()).expect("awaited");
+            panic!("a callback");
+        };
+        threads.spawn_lasting("fragile".into(), work).expect("a thread");
+
+        for _ in 0..2 {
+            beginnings.recv_timeout(Duration::from_secs(10)).expect("it begins");
+        }
+        threads.begin_stop();
+        assert!(threads.wait(Instant::now() + Duration::from_secs(10)).is_empty());
     }
 
     #[test]

@@ -24,5 +24,6 @@
 #[cfg(feature = "certificates")]
 pub use oarlock_tls::{Authority, IssueError, Issued, Request};
 pub use oarlock_tls::{
-    Certificate, HandshakeFault, Role, Tls, TlsError, TlsOptions, TlsVersion, anonymous_dialler,
+    Certificate, HandshakeFault, RevocationCheck, Role, Tls, TlsError, TlsOptions, TlsVersion,
+    Usage, Validity, anonymous_dialler,
 };

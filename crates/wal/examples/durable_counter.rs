@@ -9,7 +9,7 @@ use std::io::{Read, Write};
 use std::path::Path;
 
 use oarlock_wal::snapshot::SnapshotStore;
-use oarlock_wal::{Batch, Entry, HardState, Maintainer, Options, SnapshotMark, Wal};
+use oarlock_wal::{Batch, Entry, HardState, Options, SnapshotMark, Wal};
 
 /// The number of entries after which a snapshot is taken.
 const SNAPSHOT_AFTER: u64 = 1000;
@@ -19,8 +19,6 @@ const KEEP_ENTRIES: u64 = 100;
 struct Counter {
     log: Wal,
     snapshots: SnapshotStore,
-    /// Keeps segments prepared, and marks the end when the log is idle. Ends when the log is closed.
-    _maintainer: Maintainer,
     term: u64,
     sum: u64,
     applied: u64,
@@ -37,7 +35,6 @@ impl Counter {
         } else {
             options.create(&wal, b"me")?
         };
-        let maintainer = Maintainer::spawn(&log)?;
         let snapshots = SnapshotStore::open(dir.join("snap"))?;
 
         let mut sum = 0;
@@ -65,7 +62,7 @@ impl Counter {
         let term = log.hard_state().term + 1; // a new term for each start
         let state = HardState { term, vote: 1, commit: applied };
         log.wait(log.append(&Batch::hard_state(state))?)?;
-        Ok(Self { log, snapshots, _maintainer: maintainer, term, sum, applied, snapshot })
+        Ok(Self { log, snapshots, term, sum, applied, snapshot })
     }
 
     /// Adds all of `steps`, in one write and one sync. The returned sum is durable.

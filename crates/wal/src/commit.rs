@@ -62,17 +62,31 @@ struct Progress {
     written: Position,
     /// The end of the synced bytes.
     durable: Position,
+    indexes: Indexes,
     /// Segments with bytes that were not synced, oldest first; the last one is being written to.
     dirty: Vec<Arc<Segment>>,
     /// The callers that wait for a sync.
     queue: SyncQueue,
 }
 
+/// How many entries of the log as it is now are on the way to the disk. Replaced entries do not count (W20).
+#[derive(Debug)]
+struct Indexes {
+    /// The last entry that the next sync covers.
+    written: u64,
+    /// The last entry that the sync under way covers.
+    syncing: u64,
+    /// The last entry that is synced.
+    durable: u64,
+}
+
 impl Commit {
     /// Begins with everything up to `end` written and, as far as this run can tell, durable.
     pub(crate) fn new(end: Position, mark: Lsn, sync: bool) -> Self {
         let queue = SyncQueue::new();
-        let progress = Progress { written: end, durable: end, dirty: Vec::new(), queue };
+        let last = end.last.index;
+        let indexes = Indexes { written: last, syncing: last, durable: last };
+        let progress = Progress { written: end, durable: end, indexes, dirty: Vec::new(), queue };
         Self {
             progress: Mutex::new(progress),
             durable: AtomicU64::new(end.lsn.bits()),
@@ -99,6 +113,10 @@ impl Commit {
 
     pub(crate) fn durable(&self) -> Position {
         self.progress.lock().durable
+    }
+
+    pub(crate) fn durable_index(&self) -> u64 {
+        self.progress.lock().indexes.durable
     }
 
     pub(crate) fn written(&self) -> Position {
@@ -153,10 +171,19 @@ impl Commit {
         }
     }
 
+    /// Announces a write that removes the entries after `kept`. It may reach the disk even before it returns, or fails.
+    pub(crate) fn will_remove(&self, kept: u64) {
+        let Indexes { written, syncing, durable } = &mut self.progress.lock().indexes;
+        for index in [written, syncing, durable] {
+            *index = kept.min(*index);
+        }
+    }
+
     /// Records that everything up to `end`, which is in `segment`, has been written.
     pub(crate) fn wrote(&self, segment: &Arc<Segment>, end: Position) {
         let mut progress = self.progress.lock();
         progress.written = end;
+        progress.indexes.written = end.last.index;
         if progress.dirty.last().is_none_or(|last| last.id != segment.id) {
             progress.dirty.push(segment.clone());
         }
@@ -209,6 +236,7 @@ impl Commit {
     ) -> Result<Vec<Duration>, Error> {
         progress.queue.begin();
         let target = progress.written;
+        progress.indexes.syncing = progress.indexes.written;
         let dirty = std::mem::take(&mut progress.dirty);
         drop(progress);
 
@@ -226,6 +254,7 @@ impl Commit {
         }
 
         progress.durable = target;
+        progress.indexes.durable = progress.indexes.syncing;
         self.durable.store(target.lsn.bits(), Ordering::Release);
         if self.sync {
             self.mark.store(target.lsn.bits(), Ordering::Release);

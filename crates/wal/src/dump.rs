@@ -13,7 +13,7 @@ use crate::segment::{Files, Listing, Segment, Surveyed, open};
 use crate::{Damage, Error, SegmentId};
 
 mod follow;
-pub use follow::{Follow, News};
+pub use follow::{Follow, FollowEvent};
 
 mod record;
 pub(crate) use record::hex;

@@ -35,6 +35,20 @@ pub enum Error {
         next: u64,
     },
 
+    /// The batch would remove entries that no Raft leader has replaced: it repeats an earlier append, another thread
+    /// has taken its index, or it installs a snapshot that the log continues. The caller's fault; nothing was written.
+    #[error(
+        "the log already holds entry {index} in this term, or has a later hard state, and the batch would remove the \
+         entries up to {last}: add records with Wal::push, and mark your own snapshot with Batch::compact; to replace \
+         on purpose, as a Raft loop must if it splits a Ready or calls request_snapshot, call Wal::append_replacing"
+    )]
+    Occupied {
+        /// The batch's first entry, or the last one that its installed snapshot covers.
+        index: u64,
+        /// The log's last entry.
+        last: u64,
+    },
+
     /// A snapshot mark names an index that the log cannot confirm. The caller's fault; nothing was written.
     #[error(
         "a snapshot at index {index} cannot be marked: it must be within [{lowest}, {highest}]"
@@ -123,6 +137,13 @@ pub enum Error {
     /// [`Error::Poisoned`].
     #[error("a call of the Vfs has panicked: let it return its errors, and open the log again")]
     Panicked,
+
+    /// This process is a forked copy of the one that has opened the log. Nothing was written.
+    #[error("the log belongs to process {opener}, which has opened it: fork before you open it")]
+    Forked {
+        /// The id of that process.
+        opener: u32,
+    },
 
     /// The log was closed through another handle.
     #[error("the log is closed")]

@@ -6,10 +6,9 @@
 //!
 //! ```
 //! # let tmp = tempfile::tempdir()?;
-//! use oarlock_wal::{Batch, Entry, HardState, Maintainer, Options};
+//! use oarlock_wal::{Batch, Entry, HardState, Options};
 //!
 //! let log = Options::new().create(tmp.path().join("wal"), b"member 1")?;
-//! let _maintainer = Maintainer::spawn(&log)?; // keep it while the log is in use
 //! let entries = [Entry::new(1, 1, 0, "set x=1"), Entry::new(2, 1, 0, "set y=2")];
 //! let state = HardState { term: 1, vote: 1, commit: 0 };
 //! let ticket = log.append(&Batch { hard_state: Some(state), ..Batch::of(&entries) })?;
@@ -29,8 +28,7 @@
 //! damage makes opening fail with its position ([`Error::Corrupt`]), with two limits:
 //!
 //! - Damage that begins after the last mark, and destroys everything up to the end of the log, looks like a torn tail.
-//!   A [`Maintainer`] writes marks, which limits this to about the last 600 ms of writes. Without one, or your own
-//!   calls of [`Wal::idle`], it can cost everything that was written since the log was opened.
+//!   The log's [thread](Options::maintainer) writes marks, which limits this to about the last 600 ms of writes.
 //! - Entries of sealed segments are checked when they are read. Opening checks them only with [`Options::verify`].
 //!
 //! # Where to go from here
@@ -41,10 +39,12 @@
 //!
 //! # What this crate does not do
 //!
-//! It starts a thread only when you call [`Maintainer::spawn`] or [`PacedVfs::spawn`], and opening a log never repairs
-//! damage: [`repair`] plans a repair, and carries it out on request. The README gives the reasons for the main
-//! promises; `docs/internals/formats/wal.md` in the repository describes the format.
+//! It starts no thread but one for each open log's [maintenance](Options::maintainer), and that of
+//! [`PacedVfs::spawn`](vfs::PacedVfs::spawn).
+//! Opening a log never repairs damage: [`repair`] plans a repair, and carries it out on request. The README gives the
+//! reasons for the main promises; `docs/internals/formats/wal.md` in the repository describes the format.
 
+#![deny(unsafe_code)] // allowed only for views of mapped files
 #![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))] // docs.rs builds with nightly, and then says which items need a feature
 
@@ -52,7 +52,7 @@ mod commit;
 pub use commit::Ticket;
 
 mod dump;
-pub use dump::{Content, Dump, Follow, MarkSlot, News, Record};
+pub use dump::{Content, Dump, Follow, FollowEvent, MarkSlot, Record};
 
 mod chain;
 
@@ -112,7 +112,7 @@ pub use stats::{Observer, Stats};
 pub mod testing;
 
 pub mod vfs;
-pub use vfs::{PacedVfs, RealVfs, Vfs};
+pub use vfs::{file_system::Vfs, real::RealVfs};
 
 /// The README's example, compiled and run.
 #[cfg(doctest)]

@@ -18,10 +18,10 @@ use crate::state::State;
 use crate::stats::Counters;
 use crate::{Batch, Entry, EntryRef, Error, HardState, Lsn, Observer, SnapshotMark, Stats, read};
 
-mod replacement;
-use replacement::Warnings;
+pub(crate) mod thread;
+use thread::{SharedThread, Thread};
 
-pub(crate) mod wakeup;
+mod wakeup;
 use wakeup::Wakeup;
 
 mod writer;
@@ -39,19 +39,20 @@ const READ_ATTEMPTS: usize = 4;
 /// no caller has waited for 16 segments. Reads take a lock only while they look entries up in the index.
 ///
 /// Dropping the last handle closes the log, and only logs an error that occurs. Call [`close`](Self::close) to get that
-/// error. Either way the log can be opened again at once, even if a [`Maintainer`](crate::Maintainer) still exists.
+/// error. Either way its [thread](crate::Options::maintainer) has ended, and it can be opened again at once.
 ///
 /// # Order of calls
 ///
 /// 1. [`Options::create`](crate::Options::create) the log once, and [`Options::open`](crate::Options::open) it at every
-///    later start. Start a [`Maintainer`](crate::Maintainer).
+///    later start.
 /// 2. Recover from [`hard_state`](Self::hard_state), [`snapshot`](Self::snapshot) and [`entries`](Self::entries).
-/// 3. [`append`](Self::append) a batch, [`wait`](Self::wait) for its ticket, and only then acknowledge it.
+/// 3. [`append`](Self::append) a batch or [`push`](Self::push) an entry, [`wait`](Self::wait) for its ticket, and only
+///    then acknowledge it.
 /// 4. To free space, make a snapshot durable, append its [`Batch::compact`] mark, and [`release`](Self::release).
 /// 5. [`close`](Self::close) the log.
 ///
-/// A batch replaces the existing entries from its first index on. To remove entries without appending any, call
-/// [`truncate`](Self::truncate).
+/// A batch of another term replaces the existing entries from its first index on. To remove entries without appending
+/// any, call [`truncate`](Self::truncate).
 #[derive(Clone, Debug)]
 pub struct Wal {
     pub(crate) inner: Arc<Inner>,
@@ -59,7 +60,7 @@ pub struct Wal {
     _closer: Arc<Closer>,
 }
 
-/// Closes the log when the last handle is dropped. A maintainer may hold the log's [`Inner`] for longer.
+/// Closes the log when the last handle is dropped. Until then, the maintainer's thread holds the [`Inner`] too.
 struct Closer(Arc<Inner>);
 
 impl std::fmt::Debug for Closer {
@@ -88,15 +89,17 @@ pub(crate) struct Inner {
     pub(crate) unfinished: Mutex<Vec<Sealed>>,
     pub(crate) counters: Counters,
     pub(crate) observer: Option<Arc<dyn Observer>>,
-    /// Notified when the maintainer has work: a segment was begun, or the log is closed.
-    pub(crate) wakeup: Arc<Wakeup>,
+    /// Notified when the maintainer has work: a segment was begun, or it is to end.
+    pub(crate) wakeup: Wakeup,
+    thread: Mutex<SharedThread>,
     /// Segments that have left the log, and whose files are still there; oldest first. The lock is held while files are
     /// removed, so that concurrent releases also remove the oldest first.
     pub(crate) released: Mutex<VecDeque<Arc<Segment>>>,
     /// How many bytes of files a release removes itself. A maintainer lowers this, and removes the rest.
     pub(crate) release_limit: AtomicU64,
-    warnings: Warnings,
     recovery: Recovery,
+    /// The process that has opened the log.
+    process: u32,
     closed: AtomicBool,
     /// Held shared by maintenance and releases. `close` takes it exclusively, so that the directory's lock is not given
     /// back while they change files.
@@ -113,14 +116,16 @@ pub(crate) struct Parts {
     pub(crate) unfinished: Vec<Sealed>,
     pub(crate) recovery: Recovery,
     pub(crate) observer: Option<Arc<dyn Observer>>,
+    pub(crate) thread: Option<Thread>,
 }
 
 impl Wal {
     /// The bytes that an entry takes of the [`batch_limit`](Self::batch_limit), beside its payload.
     pub const ENTRY_OVERHEAD: u64 = 32;
 
-    pub(crate) fn assemble(parts: Parts) -> Self {
-        let Parts { state, end, proven, active, pool, unfinished, recovery, observer } = parts;
+    pub(crate) fn assemble(parts: Parts) -> Result<Self, Error> {
+        let Parts { state, end, proven, active, pool, unfinished, recovery, observer, thread } =
+            parts;
         let commit = Commit::new(end, proven, pool.layout.sync);
         let inner = Inner {
             writer: Mutex::new(Writer::new(active, end, state.index.footer_counts())),
@@ -130,16 +135,21 @@ impl Wal {
             unfinished: Mutex::new(unfinished),
             counters: Counters::default(),
             observer,
-            wakeup: Arc::default(),
+            wakeup: Wakeup::default(),
+            thread: Mutex::default(),
             released: Mutex::default(),
             release_limit: AtomicU64::new(u64::MAX),
-            warnings: Warnings::default(),
             recovery,
+            process: std::process::id(),
             closed: AtomicBool::new(false),
             maintenance: RwLock::new(()),
         };
+
         let inner = Arc::new(inner);
-        Self { _closer: Arc::new(Closer(inner.clone())), inner, may_map: true }
+        if let Some(thread) = thread {
+            inner.share_thread(|| Ok(thread))?;
+        }
+        Ok(Self { _closer: Arc::new(Closer(inner.clone())), inner, may_map: true })
     }
 
     /// Writes a batch at the end of the log. The batch can be read as soon as this returns, and is durable once
@@ -148,59 +158,80 @@ impl Wal {
     ///
     /// An empty batch writes nothing; its ticket covers everything that was appended before.
     ///
-    /// **An entry replaces the one at its index, and removes all later ones.** So threads that append at
-    /// `last_index() + 1` need a lock of their own around both calls. The log warns once if an entry replaces other
-    /// data of the same index and term, which Raft never does; to do that on purpose, [`truncate`](Self::truncate)
-    /// first. It also warns once if [`Batch::install`] removes entries that continue the installed snapshot.
+    /// An entry of another term than the one at its index replaces that one, and removes all later ones, as in Raft.
+    /// **Any other removal is refused**: a batch whose first entry the log holds in the same term, and a
+    /// [`Batch::install`] whose snapshot the log continues. Both pass if the batch has a hard state whose term is above
+    /// that of the stored hard state and of the last entry. So a Raft loop that writes each `Ready` as one batch is
+    /// never refused, unless it calls `request_snapshot`. A batch whose hard state has an earlier term than the stored
+    /// one removes nothing either.
     ///
     /// # Errors
-    /// After these errors, nothing was written: [`Error::Gap`], [`Error::TermTooLarge`], [`Error::MarkOutOfRange`],
-    /// [`Error::MarkTerm`], [`Error::TooLarge`], [`Error::NoSpace`] and [`Error::NotPrepared`] (try again later),
-    /// [`Error::Closed`], [`Error::Poisoned`]. [`Error::Io`] poisons the log.
+    /// After these errors, nothing was written: [`Error::Occupied`], [`Error::Gap`], [`Error::TermTooLarge`],
+    /// [`Error::MarkOutOfRange`], [`Error::MarkTerm`], [`Error::TooLarge`], [`Error::NoSpace`] and
+    /// [`Error::NotPrepared`] (try again later), [`Error::Closed`], [`Error::Poisoned`]. [`Error::Io`] poisons the log.
     pub fn append(&self, batch: &Batch<'_>) -> Result<Ticket, Error> {
-        self.write(batch, Some(&self.inner.warnings))
+        self.write(batch, |state| state.check(batch).and_then(|()| state.check_removal(batch)))
     }
 
-    /// [`append`](Self::append) for the crates on this log, when they install a leader's snapshot or begin an import
-    /// again. The log may then continue the mark, which is no reason for a warning.
-    #[doc(hidden)]
+    /// As [`append`](Self::append), but the batch **removes all entries from its first index on, whatever their term**,
+    /// and a [`Batch::install`] removes all. A Raft loop needs this if it splits a `Ready` into several batches, or
+    /// calls raft-rs's `request_snapshot`. Only one thread may then write to the log.
+    ///
+    /// # Errors
+    /// As [`append`](Self::append), but never [`Error::Occupied`].
     pub fn append_replacing(&self, batch: &Batch<'_>) -> Result<Ticket, Error> {
-        self.write(batch, None)
+        self.write(batch, |state| state.check(batch))
     }
 
-    fn write(&self, batch: &Batch<'_>, warnings: Option<&Warnings>) -> Result<Ticket, Error> {
+    /// Appends one entry after the last, and returns its index with the ticket. It never replaces an entry, so any
+    /// number of threads may call it without a lock of their own. A log without Raft can use any constant `term`.
+    ///
+    /// ```
+    /// # let tmp = tempfile::tempdir()?;
+    /// # let log = oarlock_wal::Options::new().create(tmp.path(), b"")?;
+    /// let (index, ticket) = log.push(1, 0, "set x=1")?;
+    /// assert_eq!((index, log.durable_index()), (1, 0));
+    /// log.wait(ticket)?;
+    /// assert_eq!(log.durable_index(), 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`append`](Self::append), but never [`Error::Occupied`]. A refused entry uses up no index.
+    pub fn push(
+        &self,
+        term: u64,
+        kind: u8,
+        data: impl Into<Bytes>,
+    ) -> Result<(u64, Ticket), Error> {
+        let inner = &*self.inner;
+        let mut entries = [Entry::new(0, term, kind, data)];
+        let ticket = inner.observe_append(|writer| {
+            let state = inner.state.read();
+            entries[0].index = state.index.last() + 1;
+            let batch = Batch::of(&entries);
+            state.check(&batch)?;
+            drop(state);
+            writer.append(inner, &batch)
+        })?;
+        Ok((entries[0].index, ticket))
+    }
+
+    /// Appends `batch`, if it passes `check` under the writer's lock.
+    fn write(
+        &self,
+        batch: &Batch<'_>,
+        check: impl FnOnce(&State) -> Result<(), Error>,
+    ) -> Result<Ticket, Error> {
         let inner = &*self.inner;
         if batch.is_empty() {
             return inner.with_writer(|_| Ok(inner.commit.ticket(inner.commit.written().lsn)));
         }
 
-        let mut begun = None;
-        let mut replacement = None;
-        let (bytes, end) = inner.with_writer(|writer| {
-            begun = inner.observer.as_ref().map(|_| Instant::now());
-            let state = inner.state.read();
-            state.check(batch)?;
-            let removes_entries = state.is_shortened_by(batch);
-            drop(state);
-            if removes_entries && let Some(warnings) = warnings {
-                replacement = warnings.examine(inner, batch);
-            }
-
-            let (bytes, end) = writer.append(inner, batch)?;
-            let counters = &inner.counters;
-            counters.appends.fetch_add(1, Ordering::Relaxed);
-            counters.entries.fetch_add(batch.entries.len() as u64, Ordering::Relaxed);
-            counters.bytes.fetch_add(bytes, Ordering::Relaxed);
-            Ok((bytes, end))
-        })?;
-
-        if let Some(replacement) = replacement {
-            inner.warnings.warn_once(&inner.pool.layout.dir, replacement);
-        }
-        if let Some((observer, begun)) = inner.observer.as_ref().zip(begun) {
-            observer.append(bytes, begun.elapsed());
-        }
-        Ok(inner.commit.ticket(end))
+        inner.observe_append(|writer| {
+            check(&inner.state.read())?;
+            writer.append(inner, batch)
+        })
     }
 
     /// Removes the entries from `index` on. They are gone for readers as soon as this returns, and for good once
@@ -247,9 +278,8 @@ impl Wal {
     /// is never retried. [`Error::Displaced`], which also poisons the log, at most a second after its directory was
     /// deleted or replaced.
     pub fn wait(&self, ticket: Ticket) -> Result<(), Error> {
-        let syncs = self.inner.wait(self.inner.commit.target(ticket))?;
-        self.inner.report_syncs(&syncs);
-        Ok(())
+        self.check_process()?;
+        self.inner.wait_and_report(self.inner.commit.target(ticket))
     }
 
     /// Makes everything appended so far durable, including all that the caller has read of other threads' appends.
@@ -257,7 +287,8 @@ impl Wal {
     /// # Errors
     /// As [`wait`](Self::wait).
     pub fn sync(&self) -> Result<(), Error> {
-        self.wait(self.inner.commit.ticket(self.inner.commit.written().lsn))
+        self.check_process()?;
+        self.inner.wait_and_report(self.inner.commit.written().lsn)
     }
 
     /// The owner's metadata: the latest appended, or the one that the log was created with.
@@ -288,6 +319,17 @@ impl Wal {
     #[must_use]
     pub fn last_index(&self) -> u64 {
         self.inner.state.read().index.last()
+    }
+
+    /// The index up to which the log, as it can be read now, survives power loss. A reader that follows the log stops
+    /// here, since a crash may give later indexes to other data. It rises with [`wait`](Self::wait) and
+    /// [`sync`](Self::sync), and never waits for the disk itself.
+    ///
+    /// It goes back when entries are replaced or removed, and to 0 from a [`Batch::install`] until the next sync. So a
+    /// reader beside such a writer must also compare terms.
+    #[must_use]
+    pub fn durable_index(&self) -> u64 {
+        self.inner.commit.durable_index()
     }
 
     /// The term of an entry, of the one before the first, or of the newest snapshot mark. Never reads from disk.
@@ -374,10 +416,11 @@ impl Wal {
     /// those segments: the newest snapshot mark and the next segment's checkpoint. A crash in between leaves segments
     /// that the next release removes.
     ///
-    /// While a [`Maintainer`](crate::Maintainer) runs, this call removes only the first 256 MiB of files, so that its
-    /// duration does not grow with the log. The other segments leave the log at once, and the maintainer removes their
-    /// files, or else [`close`](Self::close) does. As long as such files wait, a release removes as many bytes as it
-    /// adds to them, so that they cannot pile up. Files also wait while no descriptor is free to sync the directory.
+    /// While the [maintainer](crate::Options::maintainer) runs, this call removes only the first 256 MiB of files, so
+    /// that its duration does not grow with the log. The other segments leave the log at once, and the maintainer
+    /// removes their files, or else [`close`](Self::close) does. As long as such files wait, a release removes as many
+    /// bytes as it adds to them, so that they cannot pile up. Files also wait while no descriptor is free to sync the
+    /// directory.
     ///
     /// # Errors
     /// [`Error::NotCovered`] if the newest snapshot mark does not reach `before - 1`; any error of
@@ -427,6 +470,7 @@ impl Wal {
     /// # Errors
     /// As [`release`](Self::release), but never [`Error::NotCovered`].
     pub fn release_to_size(&self, bytes: u64) -> Result<Released, Error> {
+        self.check_process()?;
         let excess = self.size().saturating_sub(bytes);
         let before = {
             let state = self.inner.state.read();
@@ -455,7 +499,8 @@ impl Wal {
 
     /// How many of `entries`, from the first on, fit into one batch under the [`batch_limit`](Self::batch_limit). The
     /// first entry always counts, so that a caller makes progress; [`append`](Self::append) refuses it if it is too
-    /// large. A crash between two batches may keep only the first.
+    /// large. A crash between two batches may keep only the first. A Raft loop writes them with
+    /// [`append_replacing`](Self::append_replacing).
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -535,9 +580,10 @@ impl Wal {
         &self.inner.recovery
     }
 
-    /// Syncs, writes the marks, removes the files that a long [`release`](Self::release) has left, and releases the
-    /// lock on the directory. Other handles can only read afterwards: the next owner never overwrites the files that
-    /// they have open, but may release older ones. If another handle is closing the log, this waits for it.
+    /// Ends the maintainer's thread, syncs, writes the marks, removes the files that a long [`release`](Self::release)
+    /// has left, and releases the lock on the directory. Other handles can only read afterwards: the next owner never
+    /// overwrites the files that they have open, but may release older ones. If another handle is closing the log, this
+    /// waits for it.
     ///
     /// # Errors
     /// Any error of [`sync`](Self::sync), and [`Error::Io`] if a file could not be removed. The lock is released all
@@ -545,9 +591,31 @@ impl Wal {
     pub fn close(self) -> Result<(), Error> {
         self.inner.close()
     }
+
+    /// Checks that this process has opened the log, as every call does that writes, syncs or closes. A type around the
+    /// log asks before it joins a thread of its own, which a forked copy does not have.
+    ///
+    /// # Errors
+    /// [`Error::Forked`].
+    pub fn check_process(&self) -> Result<(), Error> {
+        self.inner.check_process()
+    }
 }
 
 impl Inner {
+    /// Call this before any lock is taken: in a forked copy, no thread may be left to release it (W23).
+    pub(crate) fn check_process(&self) -> Result<(), Error> {
+        if self.process == std::process::id() {
+            return Ok(());
+        }
+        Err(Error::Forked { opener: self.process })
+    }
+
+    fn wait_and_report(&self, lsn: Lsn) -> Result<(), Error> {
+        self.report_syncs(&self.wait(lsn)?);
+        Ok(())
+    }
+
     /// Fails if the log is closed or poisoned.
     pub(crate) fn check(&self) -> Result<(), Error> {
         if self.closed.load(Ordering::Acquire) { Err(Error::Closed) } else { self.commit.check() }
@@ -555,6 +623,7 @@ impl Inner {
 
     /// Keeps the log from being closed while the guard lives.
     pub(crate) fn keep_open(&self) -> Result<RwLockReadGuard<'_, ()>, Error> {
+        self.check_process()?;
         let open = self.maintenance.read();
         self.check().map(|()| open)
     }
@@ -572,11 +641,29 @@ impl Inner {
         }
     }
 
+    /// Runs `append` under the writer's lock, and reports the length that it returns to the observer.
+    fn observe_append(
+        &self,
+        append: impl FnOnce(&mut Writer) -> Result<(u64, Lsn), Error>,
+    ) -> Result<Ticket, Error> {
+        let mut begun = None;
+        let (bytes, end) = self.with_writer(|writer| {
+            begun = self.observer.as_ref().map(|_| Instant::now());
+            append(writer)
+        })?;
+
+        if let Some((observer, begun)) = self.observer.as_ref().zip(begun) {
+            observer.append(bytes, begun.elapsed());
+        }
+        Ok(self.commit.ticket(end))
+    }
+
     /// Runs `change` under the writer's lock. Then reports its rolls and syncs, also if it has failed after them.
     fn with_writer<T>(
         &self,
         change: impl FnOnce(&mut Writer) -> Result<T, Error>,
     ) -> Result<T, Error> {
+        self.check_process()?;
         let mut writer = self.writer.lock();
         self.check()?;
         let changed = self.commit.poison_on_panic(|| change(&mut writer));
@@ -643,7 +730,10 @@ impl Inner {
     }
 
     fn close(&self) -> Result<(), Error> {
+        self.check_process()?;
         self.pool.stop_filling();
+        self.end_thread(&mut self.thread.lock());
+
         // Waits for maintenance, releases and a concurrent `close`, and excludes later ones.
         let alone = self.maintenance.write();
         {
@@ -655,7 +745,6 @@ impl Inner {
 
         let closed = self.commit.poison_on_panic(|| self.finish_files());
         self.pool.lock.release();
-        self.wakeup.notify();
 
         drop(alone);
         self.report_syncs(&closed?);
@@ -673,6 +762,10 @@ impl Inner {
 
 impl Drop for Closer {
     fn drop(&mut self) {
+        if self.0.check_process().is_err() {
+            return std::mem::forget(Arc::clone(&self.0)); // its drop would join the opener's thread
+        }
+
         // A poisoned log has reported its failure, and only gives the lock back.
         let was_poisoned = self.0.commit.check().is_err();
         if let Err(error) = self.0.close()

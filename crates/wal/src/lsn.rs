@@ -62,8 +62,7 @@ impl SegmentId {
     }
 
     /// Reads a file's name: eight hexadecimal digits and `.wal`, exactly as [`Display`](fmt::Display) writes it.
-    #[must_use]
-    pub fn from_file_name(name: &str) -> Option<Self> {
+    pub(crate) fn from_file_name(name: &str) -> Option<Self> {
         Self::from_stem(name.strip_suffix(".wal")?)
     }
 

@@ -5,14 +5,15 @@
 //! next release.
 
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::index::Sealed;
 use crate::log::Inner;
-use crate::log::wakeup::Wakeup;
+use crate::log::thread::Thread;
 use crate::segment::{CHECK_PERIOD, Segment};
 use crate::{Error, Lsn, SegmentId, Wal};
 
@@ -37,6 +38,7 @@ impl Wal {
     /// # Errors
     /// As [`prepare`](Self::prepare).
     pub fn reserve_space(&self) -> Result<(), Error> {
+        self.check_process()?;
         self.inner.pool.urgently(|| self.inner.prepare()).map(drop)
     }
 
@@ -162,95 +164,66 @@ const IDLE_CHECK_PERIOD: Duration = Duration::from_millis(50);
 /// mark costs one more sync.
 const BUSY_MARK_PERIOD: Duration = Duration::from_millis(500);
 
-/// The bytes of files that a release removes itself while a maintainer runs.
-const RELEASE_LIMIT: u64 = 256 << 20;
-
 /// The bytes of files that a maintainer removes each time that it wakes.
 const RELEASE_STEP: u64 = 64 << 20;
 
-/// A thread that prepares segments and writes marks.
+/// Keeps a log's [maintenance thread](crate::Options::maintainer) running, for a log that was opened without it.
 ///
-/// It wakes when a segment is begun, checks for an idle log every 50 ms, and marks one that is never idle every 500 ms.
-/// Once a second it checks that the log's directory is still there. It also removes the files that a long
-/// [`release`](Wal::release) has left, 64 MiB each time that it wakes. The log does not start this thread by itself,
-/// because its owner may want to make these calls on a thread of its own.
-///
-/// [`spawn`](Self::spawn) it after opening the log, and keep it while the log is in use. Dropping it stops the thread
-/// and waits for it. It does not keep the log open, and ends when the log is closed or poisoned. The thread retries
-/// when it fails to prepare a segment.
+/// A log has at most one such thread, which all its maintainers share. Dropping the last one stops the thread and waits
+/// for it, unless the log has started the thread itself. A maintainer does not keep the log open.
 #[derive(Debug)]
-#[must_use = "dropping the maintainer stops its thread: keep it in a named variable"]
+#[must_use = "dropping the maintainer may stop the thread: keep it in a named variable"]
 pub struct Maintainer {
     log: Weak<Inner>,
-    stop: Arc<AtomicBool>,
-    wakeup: Arc<Wakeup>,
-    thread: Option<JoinHandle<()>>,
 }
 
 impl Maintainer {
-    /// Starts the thread.
+    /// Starts the thread, unless it runs already or the log is closed.
     ///
     /// # Errors
     /// [`Error::Io`] if the operating system cannot start a thread.
     pub fn spawn(log: &Wal) -> Result<Self, Error> {
-        let stop = Arc::new(AtomicBool::new(false));
-        let wakeup = log.inner.wakeup.clone();
-
-        let inner = Arc::downgrade(&log.inner);
-        let stopped = stop.clone();
-        let thread_wakeup = wakeup.clone();
-        let thread = std::thread::Builder::new()
-            .name("oarlock-wal".into())
-            .spawn(move || run(&inner, &stopped, &thread_wakeup))
-            .map_err(Error::io("start a thread for", &log.inner.pool.layout.dir))?;
-
-        log.inner.release_limit.store(RELEASE_LIMIT, Ordering::Relaxed);
-        Ok(Self { log: Arc::downgrade(&log.inner), stop, wakeup, thread: Some(thread) })
+        log.inner.share_thread(|| spawn_thread(&log.inner.pool.layout.dir))?;
+        Ok(Self { log: Arc::downgrade(&log.inner) })
     }
 }
 
 impl Drop for Maintainer {
     fn drop(&mut self) {
         if let Some(log) = self.log.upgrade() {
-            log.release_limit.store(u64::MAX, Ordering::Relaxed);
-        }
-
-        self.stop.store(true, Ordering::Release);
-        self.wakeup.notify();
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // it does not panic; if it did, the log would continue without it
+            log.unshare_thread();
         }
     }
 }
 
-fn run(log: &Weak<Inner>, stop: &AtomicBool, wakeup: &Wakeup) {
+/// Starts the thread for the log in `dir`.
+pub(crate) fn spawn_thread(dir: &Path) -> Result<Thread, Error> {
+    Thread::spawn(dir, run)
+}
+
+fn run(wal: &Inner, is_wanted: &dyn Fn() -> bool) {
     let mut last_durable = Lsn::default();
     let mut wakeups_seen = 0;
     let mut warned = false;
     let mut marked = Instant::now();
     let mut checked = Instant::now();
 
-    while !stop.load(Ordering::Acquire) {
-        let Some(wal) = log.upgrade() else { return };
+    while is_wanted() {
         if checked.elapsed() >= CHECK_PERIOD {
             checked = Instant::now();
             let _ = wal.check_directory(); // a failure poisons the log, which the next call reports
         }
-
-        let done = do_chores(&wal, &mut warned);
-        drop(wal);
-        if end_on_error(done).is_break() {
+        if end_on_error(do_chores(wal, &mut warned)).is_break() {
             return;
         }
 
-        let woken = wakeup.wait(&mut wakeups_seen, IDLE_CHECK_PERIOD);
+        let woken = wal.wakeup.wait(&mut wakeups_seen, IDLE_CHECK_PERIOD);
         let due = marked.elapsed() >= BUSY_MARK_PERIOD;
         if woken && !due {
             continue;
         }
 
         // If no segment was begun for a while, the log may be idle.
-        let Some(wal) = log.upgrade() else { return };
         let now = wal.commit.durable().lsn;
         let has_advanced = now != last_durable;
         last_durable = now;
@@ -273,7 +246,8 @@ fn do_chores(wal: &Inner, warned: &mut bool) -> Result<(), Error> {
     match prepared.and(finished) {
         Err(error @ (Error::NoSpace { .. } | Error::NotPrepared { .. })) => {
             if !*warned {
-                warn_unprepared(wal, &error);
+                // The logger's panic must not end the thread (O62).
+                drop(catch_unwind(AssertUnwindSafe(|| warn_unprepared(wal, &error))));
             }
             *warned = true;
         }

@@ -1,4 +1,4 @@
-//! Read-only maps of files: the only `unsafe` code of this crate.
+//! Read-only maps of files, for whose sake alone this crate has `unsafe` code.
 //!
 //! Memory maps are used only for reading. A write through a map cannot report a full disk, and writes a whole page. The
 //! log instead writes into blocks that were zeroed in advance, so `fdatasync` has no metadata to sync.
@@ -29,17 +29,15 @@ impl AsRef<[u8]> for Mapped {
 /// Maps the first `len` bytes of `file` for reading. The map, and `file` with its lock, live as long as any slice of
 /// the returned bytes. Fails with `Unsupported` if the file system allows no map, and with `OutOfMemory` if the
 /// process has no room for this one now.
-pub(crate) fn map(file: &Arc<File>, len: u64) -> io::Result<Bytes> {
+///
+/// # Safety
+/// Borrow only slices of the result that nobody writes to or truncates while they are held.
+#[expect(unsafe_code, reason = "a view of a mapped file")]
+pub(crate) unsafe fn map(file: &Arc<File>, len: u64) -> io::Result<Bytes> {
     let reservation = Reservation::new(len)?;
     let len = usize::try_from(len).map_err(|_| io::ErrorKind::OutOfMemory)?;
     // SAFETY: `map` asks that the mapped bytes do not change while they are borrowed. Nothing borrows the map as a
-    // whole: `Bytes::from_owner` takes its address, `Bytes::slice` computes with it. Only the ranges that `File::view`
-    // returns are borrowed. Its callers promise that nobody writes to such a range or truncates it: they view only
-    // bytes that were written completely and are never written again. A file becomes another segment only when
-    // `File::is_viewed` says that no such range is held: the reference count of `file` tells for this handle, and the
-    // shared lock on the file for every other handle, in this process or another. `PacedVfs` shortens no file that has
-    // this lock. The log's own lock excludes a second writer. One case remains: if another program writes to the file
-    // or truncates it, bytes under a checksum change, or a read raises SIGBUS.
+    // whole: `Bytes::from_owner` takes its address, `Bytes::slice` computes with it. The caller answers for the slices.
     let map = unsafe { memmap2::MmapOptions::new().len(len).map(&**file) };
     let map = map.map_err(refusal)?;
     Ok(Bytes::from_owner(Mapped { map, _file: file.clone(), _reservation: reservation }))

@@ -1,11 +1,12 @@
 //! How to create, open and inspect a log.
 
-use std::hash::{BuildHasher, Hasher};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::format::{BLOCK, Checkpoint, ChecksumKey, Encoder, Position, Staging, first_frame};
 use crate::log::Parts;
+use crate::log::thread::Thread;
+use crate::maintain::spawn_thread;
 use crate::recover::{Recovered, Recoverer, Recovery};
 use crate::scan::ScanMode;
 use crate::segment::{DirLock, Files, Layout, Listing, MAX_READY, Pool, Segment};
@@ -38,6 +39,8 @@ pub struct Options {
     sync: bool,
     verify: bool,
     mmap: bool,
+    /// `None` leaves it to the file system.
+    maintainer: Option<bool>,
     log_id: Option<u64>,
     vfs: Arc<dyn Vfs>,
     observer: Option<Arc<dyn Observer>>,
@@ -55,7 +58,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The defaults: 64 MiB segments, every sync done, the operating system's file system.
+    /// The defaults: 64 MiB segments, every sync done, a thread for maintenance, the operating system's file system.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -63,6 +66,7 @@ impl Options {
             sync: true,
             verify: false,
             mmap: true,
+            maintainer: None,
             log_id: None,
             vfs: Arc::new(RealVfs),
             observer: None,
@@ -128,6 +132,21 @@ impl Options {
         self
     }
 
+    /// Whether the log starts a thread that maintains it. On by default, except on a
+    /// [simulated disk](Vfs::is_simulated).
+    ///
+    /// The thread prepares segments, marks an idle log within 100 ms and a busy one every 500 ms, and checks once a
+    /// second that the directory is still there. It also removes the files that a long [`release`](Wal::release) has
+    /// left. It ends when the log is closed, dropped or poisoned.
+    ///
+    /// Without it, call [`Wal::prepare`], [`Wal::finish_segment`] and [`Wal::idle`] yourself. Otherwise appends wait
+    /// for new segments, and damage to anything that was written since the opening can look like a torn tail.
+    #[must_use]
+    pub fn maintainer(mut self, on: bool) -> Self {
+        self.maintainer = Some(on);
+        self
+    }
+
     /// Skips every sync: [`Wal::wait`] returns at once, and a crash can lose everything. For tests and throw-away data;
     /// opening such a log logs a warning. Off by default.
     #[must_use]
@@ -172,7 +191,8 @@ impl Options {
     ///
     /// # Errors
     /// [`Error::AlreadyExists`], [`Error::Locked`], [`Error::NoSpace`], [`Error::Io`], or [`Error::TooLarge`] if the
-    /// metadata takes more than a quarter of the first segment.
+    /// metadata takes more than a quarter of the first segment. If no thread can be started, the error is
+    /// [`Error::Io`], and no log was created: try again.
     pub fn create(&self, dir: impl AsRef<Path>, metadata: &[u8]) -> Result<Wal, Error> {
         let dir = &self.absolute(dir.as_ref())?;
         if self.exists(dir)? {
@@ -184,6 +204,7 @@ impl Options {
         if self.exists(dir)? {
             return Err(Error::AlreadyExists { dir: dir.into() });
         }
+        let thread = self.thread(dir)?;
 
         let files = self.segment_files(Access::ReadWrite);
         let layout = self.layout(files, dir, self.log_id.unwrap_or_else(random_log_id));
@@ -213,7 +234,7 @@ impl Options {
 
         self.warn_if_unsafe(dir);
         log::info!("created the log {:016x} in {}", layout.log_id, dir.display());
-        Ok(Wal::assemble(Parts {
+        Wal::assemble(Parts {
             state,
             end,
             proven,
@@ -222,7 +243,8 @@ impl Options {
             unfinished: Vec::new(),
             recovery: Recovery::default(),
             observer: self.observer.clone(),
-        }))
+            thread,
+        })
     }
 
     /// Opens the log in `dir`, or creates one with `metadata` if there is none. A lost log cannot be told from one that
@@ -248,13 +270,15 @@ impl Options {
     ///
     /// # Errors
     /// [`Error::NotFound`], [`Error::Locked`], [`Error::Corrupt`] and [`Error::UnknownVersion`] (nothing was changed),
-    /// [`Error::NoSpace`] if recovery from a crash needs more space (free some and open again), [`Error::Io`].
+    /// [`Error::NoSpace`] if recovery from a crash needs more space (free some and open again), [`Error::Io`], also if
+    /// no thread can be started.
     pub fn open(&self, dir: impl AsRef<Path>) -> Result<Wal, Error> {
         let dir = &self.absolute(dir.as_ref())?;
         if !self.exists(dir)? {
             return Err(Error::NotFound { dir: dir.into() });
         }
         let lock = self.lock(dir)?;
+        let thread = self.thread(dir)?;
 
         let files = self.segment_files(Access::ReadWrite);
         let mode = if self.verify { ScanMode::Everything } else { ScanMode::Footers };
@@ -278,7 +302,7 @@ impl Options {
         let proven = if self.sync { scan.end.lsn } else { scan.proven };
         let pool = Pool::new(layout, lock, active.id, scan.ready);
         pool.adopt(&spares)?;
-        Ok(Wal::assemble(Parts {
+        Wal::assemble(Parts {
             end: scan.end,
             proven,
             pool,
@@ -287,7 +311,8 @@ impl Options {
             state: scan.state,
             recovery: report,
             observer: self.observer.clone(),
-        }))
+            thread,
+        })
     }
 
     /// Removes the prepared segments beyond `MAX_READY`, and those from the first one on that was prepared with a
@@ -325,13 +350,13 @@ impl Options {
     /// ```
     /// # let tmp = tempfile::tempdir()?;
     /// # let dir = tmp.path().join("wal");
-    /// use oarlock_wal::{Batch, Entry, News, Options};
+    /// use oarlock_wal::{Batch, Entry, FollowEvent, Options};
     ///
     /// let log = Options::new().create(&dir, b"member 1")?;
     /// let mut follow = Options::new().follow(&dir)?;
-    /// while follow.poll()? != News::Nothing {} // what was written before
+    /// while follow.poll()? != FollowEvent::Nothing {} // what was written before
     /// let _ = log.append(&Batch::of(&[Entry::new(1, 1, 0, "set x=1")]))?;
-    /// assert!(matches!(follow.poll()?, News::Batch(records) if records.len() == 1));
+    /// assert!(matches!(follow.poll()?, FollowEvent::Batch(records) if records.len() == 1));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
@@ -362,6 +387,11 @@ impl Options {
         DirLock::take(&*self.vfs, dir)
     }
 
+    fn thread(&self, dir: &Path) -> Result<Option<Thread>, Error> {
+        let is_wanted = self.maintainer.unwrap_or_else(|| !self.vfs.is_simulated());
+        is_wanted.then(|| spawn_thread(dir)).transpose()
+    }
+
     fn warn_if_unsafe(&self, dir: &Path) {
         if !self.sync {
             log::warn!(
@@ -373,5 +403,5 @@ impl Options {
 }
 
 fn random_log_id() -> u64 {
-    std::hash::RandomState::new().build_hasher().finish()
+    getrandom::u64().expect("the system has random numbers")
 }

@@ -91,7 +91,7 @@ fn for_each_entry<B>(
     while lo < range.end {
         let mut piece = find(lo..range.end, &mut entry_offsets)?;
         piece.load(&mut entry_offsets).map_err(|error| explain(error, &mut find, lo..range.end))?;
-        for (index, offset) in (piece.first..).zip(&entry_offsets[..piece.len]) {
+        for (index, offset) in (piece.first..=u64::MAX).zip(&entry_offsets[..piece.len]) {
             let (term, kind, payload) = piece.entry(*offset, index)?;
             let left = usize::try_from(range.end - index).unwrap_or(usize::MAX);
             let flow = visit(&piece.bytes, Head { index, term, kind, left }, payload);

@@ -154,7 +154,8 @@ pub struct Batch<'a> {
     /// A snapshot that replaces the log. It removes every entry written before it, whatever its index, so that no stale
     /// tail can come back. The next entry is `index + 1`.
     pub install: Option<SnapshotMark>,
-    /// Consecutive entries. If the log already has the first index, that entry and all after it are replaced.
+    /// Consecutive entries. If the log has the first index in [another term](crate::Wal::append), that entry and all
+    /// after it are replaced.
     pub entries: &'a [Entry],
     /// Term, vote and commit.
     pub hard_state: Option<HardState>,
@@ -181,8 +182,8 @@ impl<'a> Batch<'a> {
         Self { compact: Some(mark), ..Self::default() }
     }
 
-    /// A mark for a snapshot that came from another member and replaces the log. It also removes the entries after the
-    /// snapshot, so record a snapshot of your own with [`compact`](Self::compact).
+    /// A mark for a snapshot that came from another member and replaces the log. It is
+    /// [refused](crate::Wal::append) if the log continues it: record your own with [`compact`](Self::compact).
     #[must_use]
     pub fn install(mark: SnapshotMark) -> Self {
         Self { install: Some(mark), ..Self::default() }

@@ -30,7 +30,7 @@ mod owner;
 
 mod rebuild;
 
-mod remains;
+mod damaged_files;
 
 mod replay;
 
@@ -137,7 +137,8 @@ pub struct Rebuild {
     /// The parts of the new log that may be outdated. Empty if nothing is lost.
     pub doubts: Vec<Doubt>,
     /// The consequence of the loss.
-    pub weight: Weight,
+    #[serde(rename = "weight")]
+    pub severity: Severity,
     #[serde(skip)]
     conf: Bytes,
     #[serde(skip)]
@@ -224,15 +225,15 @@ pub struct Lost {
     /// unreadable, or both mark slots are damaged. Marks may have been lost with it, so their absence proves nothing.
     pub unseen: bool,
     /// The consequence of the loss.
-    pub weight: Weight,
+    #[serde(rename = "weight")]
+    pub severity: Severity,
 }
 
 /// How bad a loss is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-#[doc(alias = "Severity")]
-pub enum Weight {
+pub enum Severity {
     /// Nothing in that part was ever known to be durable, so none of it was acknowledged.
     #[default]
     Nothing,
@@ -304,11 +305,11 @@ impl Plan {
 
     /// The consequence of what the remedy removes.
     #[must_use]
-    pub fn weight(&self) -> Weight {
+    pub fn severity(&self) -> Severity {
         match &self.remedy {
-            Remedy::Cut(cut) => cut.lost.weight,
-            Remedy::Rebuild(rebuild) => rebuild.weight,
-            _ => Weight::Nothing,
+            Remedy::Cut(cut) => cut.lost.severity,
+            Remedy::Rebuild(rebuild) => rebuild.severity,
+            _ => Severity::Nothing,
         }
     }
 }

@@ -114,6 +114,10 @@ mod name;
 pub use name::SnapshotId;
 pub(crate) use name::is_snapshot;
 
+mod place;
+#[doc(hidden)]
+pub use place::Place;
+
 mod reader;
 pub use reader::SnapshotReader;
 

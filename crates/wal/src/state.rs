@@ -122,11 +122,25 @@ impl State {
         }
     }
 
-    /// Whether `batch` removes entries before it appends its own.
-    pub(crate) fn is_shortened_by(&self, batch: &Batch<'_>) -> bool {
-        let overwrites =
-            batch.entries.first().is_some_and(|first| first.index <= self.index.last());
-        overwrites || batch.install.is_some()
+    /// Checks that `batch` removes entries only where a Raft leader may have replaced them (W19).
+    pub(crate) fn check_removal(&self, batch: &Batch<'_>) -> Result<(), Error> {
+        let last = self.index.last();
+        let id = match (&batch.install, batch.entries.first()) {
+            (Some(mark), _) if mark.index < last => mark.id(),
+            (None, Some(first)) if first.index <= last => first.id(),
+            _ => return Ok(()),
+        };
+
+        // Every log continues index 0, whatever term a mark gives it.
+        let is_held = id.index == 0 || self.term(id.index).is_ok_and(|term| term == id.term);
+        // Between two writes, one leader may replace an entry and the next bring it back. The term has then risen.
+        let known_term = self.hard_state.term.max(self.index.last_id().term);
+        let has_new_term = batch.hard_state.is_some_and(|state| state.term > known_term);
+        let is_stale = batch.hard_state.is_some_and(|state| state.term < self.hard_state.term);
+        if is_stale || (is_held && !has_new_term) {
+            return Err(Error::Occupied { index: id.index, last });
+        }
+        Ok(())
     }
 
     /// Applies a batch that was written. Its entries are at `offsets`, and the last one ends at `end`.

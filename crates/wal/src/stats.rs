@@ -53,7 +53,7 @@ pub trait Observer: fmt::Debug + Send + Sync {
 
     /// A segment was begun. If `prepared` is false, an append had to wait until it was created.
     ///
-    /// If no [`Maintainer`](crate::Maintainer) runs, wake your own thread that calls
+    /// If no [maintainer](crate::Options::maintainer) runs, wake your own thread that calls
     /// [`Wal::prepare`](crate::Wal::prepare): at full speed a segment lasts only tens of milliseconds.
     fn roll(&self, prepared: bool) {
         let _ = prepared;

@@ -24,7 +24,7 @@
 //! # Ok::<(), std::io::Error>(())
 //! ```
 //!
-//! A log on it can be opened again after a power cut:
+//! A log on it starts no [thread](crate::Options::maintainer), and can be opened again after a power cut:
 //!
 //! ```
 //! use oarlock_wal::testing::{SimDisk, Unsynced};

@@ -21,9 +21,8 @@
 //! [`RealVfs`] is the operating system's file system. `testing::SimDisk` (feature `testing`) simulates a disk that
 //! keeps only these promises.
 
-use std::ffi::OsString;
 use std::io::{self, IoSlice};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -38,6 +37,9 @@ mod rename;
 mod bad_blocks;
 pub(crate) use bad_blocks::{BlockReader, Outcome, is_eio};
 
+pub(crate) mod file_system;
+pub(crate) use file_system::Vfs;
+
 mod paced;
 pub use paced::PacedVfs;
 
@@ -45,95 +47,16 @@ mod pacer;
 pub(crate) use pacer::MIN_PIECE;
 pub use pacer::SyncPacer;
 
-mod real;
-pub use real::RealVfs;
-
-/// The file system operations that the log and the snapshot files need.
-///
-/// Errors are those of the operating system. Implementations handle `EINTR` and short transfers themselves. Return
-/// errors with their kinds, and do not unwrap them: a panic in the middle of a change poisons the log.
-///
-/// **A wrapper forwards every method, also those with a default.** With the defaults, a new file may replace an old
-/// one, and a change of the working directory splits the log.
-pub trait Vfs: std::fmt::Debug + Send + Sync + 'static {
-    /// A path that names what `path` names now, wherever the process goes later. Logs and snapshot stores call this
-    /// once, when they are opened. The default returns `path`, which suits only a file system without a working
-    /// directory. One over `std::fs` returns `std::path::absolute(path)`, and a wrapper passes the call on.
-    fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
-        Ok(path.to_owned())
-    }
-
-    /// Creates `dir` and its missing parents, readable by the owner only (0700), and makes their names durable.
-    ///
-    /// If `dir` exists, its name is made durable too, because the process that created it may have died before it did
-    /// so.
-    fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
-
-    /// Creates a file that only its owner can read and write (0600). Fails with `AlreadyExists` if the name exists,
-    /// even as a dangling symbolic link. The name is durable after [`sync_dir`](Self::sync_dir).
-    fn create_new(&self, path: &Path) -> io::Result<Box<dyn File>>;
-
-    /// Opens an existing file. Fails with `NotFound` if there is none.
-    fn open(&self, path: &Path, access: Access) -> io::Result<Box<dyn File>>;
-
-    /// Renames a file atomically, replacing any file named `to`. Durable after a [`sync_dir`](Self::sync_dir) of the
-    /// directory (of both, if they differ).
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-
-    /// As [`rename`](Self::rename), but fails with `AlreadyExists` if a file is named `to`. The default calls `rename`.
-    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.rename(from, to)
-    }
-
-    /// Removes a name. Open files and views of it stay readable. Durable after [`sync_dir`](Self::sync_dir).
-    fn remove(&self, path: &Path) -> io::Result<()>;
-
-    /// As [`remove`](Self::remove), for callers that do not need the file's space at once: for released segments, and
-    /// for snapshots that are purged or abandoned. The default calls `remove`.
-    fn remove_lazily(&self, path: &Path) -> io::Result<()> {
-        self.remove(path)
-    }
-
-    /// Removes an empty directory. It may be back after a crash. The default leaves it.
-    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        let _ = dir;
-        Ok(())
-    }
-
-    /// The names in a directory, in no particular order. Fails with `NotFound` if there is no such directory.
-    ///
-    /// **Return each entry's `file_name()`, not its `path()`.** Otherwise a log does not open.
-    fn list(&self, dir: &Path) -> io::Result<Vec<OsString>>;
-
-    /// Makes the names in `dir` durable. This crate has no other way to do that.
-    ///
-    /// A [lack of descriptors](is_out_of_descriptors) must mean that `dir` could not be opened, so that no sync has
-    /// failed. Only after that error does this crate repeat the call.
-    fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-
-    /// Takes the exclusive lock on the file `path`, creates the file if missing, and writes this process's id into it
-    /// in decimal. Fails with `WouldBlock` at once if any process, including this one, holds the lock. The lock ends
-    /// when the returned value is dropped, or the process dies; the file stays.
-    ///
-    /// **Keep the locked file inside the returned value.** Without a real lock, a second opening of the log succeeds,
-    /// and the two overwrite each other's acknowledged entries.
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>>;
-
-    /// Whether the lock on `path` is held, for reports: the answer may be outdated when it arrives. Creates no file.
-    /// The default is `false`.
-    fn is_locked(&self, path: &Path) -> io::Result<bool> {
-        let _ = path;
-        Ok(false)
-    }
-}
+pub(crate) mod real;
+pub(crate) use real::RealVfs;
+pub use real::above_stdio;
 
 /// An open file. All access is positioned, so `&self` is enough, and threads can read and write side by side.
 /// So open it for both, never in append mode, and use `std::os::unix::fs::FileExt` instead of `seek`.
 ///
 /// Threads that sync it need a common lock, under which they remember a failure: only one of them gets the error.
 ///
-/// **A wrapper forwards every method, also those with a default.** The defaults do not notice a deleted or replaced
-/// file, so the log would acknowledge writes that no restart finds.
+/// The defaults are safe: a wrapper that forgets one loses only speed.
 pub trait File: std::fmt::Debug + Send + Sync {
     /// Writes all of `bytes` at `offset`, beyond the end if need be. After an error any part may have been written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
@@ -156,21 +79,31 @@ pub trait File: std::fmt::Debug + Send + Sync {
     /// blocks this way, to tell a bad block from a failed disk. [`RealVfs`] can do that only on Linux with `/proc`, and
     /// on file systems with `O_DIRECT`.
     ///
-    /// The default fails with `Unsupported`. Every failed read is then an I/O error, and a bad block is neither named
-    /// nor repaired. So a wrapper should pass the call on. Only a file without a cache may call `read_exact_at` here.
-    fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        let _ = (buf, offset);
-        Err(io::ErrorKind::Unsupported.into())
-    }
+    /// A file that cannot do that fails with `Unsupported`. Every failed read is then an I/O error, and a bad block is
+    /// neither named nor repaired. Only a file without a cache may call `read_exact_at` here.
+    fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
 
     /// The bytes at `offset..offset + len`, without a copy if the implementation can: [`RealVfs`] serves them from one
     /// read-only map per open file. They stay valid after the file is closed and removed. Fails with `UnexpectedEof`
     /// beyond the end, unless `len` is 0. If it fails with `Unsupported`, the log reads with `pread` from then on.
     /// After `OutOfMemory`, the log [unmaps](Self::unmap) its files, and reads with `pread` for a while.
     ///
-    /// The caller promises that nobody writes to that range or truncates it while the bytes are held, and that a viewed
-    /// file is truncated only through this handle, so that the handle can renew its map.
-    fn view(&self, offset: u64, len: usize) -> io::Result<Bytes>;
+    /// The default fails with `Unsupported`, so an implementation needs no `unsafe` code.
+    ///
+    /// # Safety
+    /// Nobody may write to that range or truncate it while the bytes are held. A viewed file may be truncated only
+    /// through this handle, so that the handle can renew its map.
+    ///
+    /// ```compile_fail,E0133
+    /// fn first_byte(file: &dyn oarlock_wal::vfs::File) -> std::io::Result<u8> {
+    ///     Ok(file.view(0, 1)?[0])
+    /// }
+    /// ```
+    #[expect(unsafe_code, reason = "a view of a mapped file")]
+    unsafe fn view(&self, offset: u64, len: usize) -> io::Result<Bytes> {
+        let _ = (offset, len);
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Discards what the handle keeps for later views. Views that are held stay valid. The default does nothing.
     fn unmap(&mut self) {}
@@ -185,11 +118,8 @@ pub trait File: std::fmt::Debug + Send + Sync {
     }
 
     /// Whether `path` names this file. `StaleNetworkFileHandle` counts as no, and any other error means that this
-    /// cannot be told. The default is `true`.
-    fn has_name(&self, path: &Path) -> io::Result<bool> {
-        let _ = path;
-        Ok(true)
-    }
+    /// cannot be told. A wrapper that changes paths changes this one too.
+    fn has_name(&self, path: &Path) -> io::Result<bool>;
 
     /// The file's length in bytes.
     fn len(&self) -> io::Result<u64>;
@@ -241,10 +171,8 @@ pub(crate) fn write_zeros(file: &(impl File + ?Sized), offset: u64, len: u64) ->
 #[must_use = "dropping the lock releases it: keep it in a named variable"]
 pub trait Lock: std::fmt::Debug + Send + Sync {
     /// Whether the path that was locked still names the locked file. `StaleNetworkFileHandle` counts as no, and any
-    /// other error means that this cannot be told. The default is `true`.
-    fn is_in_place(&self) -> io::Result<bool> {
-        Ok(true)
-    }
+    /// other error means that this cannot be told.
+    fn is_in_place(&self) -> io::Result<bool>;
 }
 
 /// Whether an answer of [`File::has_name`] or [`Lock::is_in_place`] shows that the name is lost. NFS answers with

@@ -10,10 +10,9 @@ use oarlock_membership::{
     ChangeRequest, Cluster, Configuration, EntryView, History, Levels, Member, Profile, ProposalId,
 };
 
-use crate::levels::Readable;
 use crate::{
-    Abilities, AnswerFrame, AttributeUpdate, Hello, HelloExtension, Inbound, Payload,
-    QuestionFrame, QuestionId, SnapshotHead, SnapshotHeadError, Unanswered, Window,
+    AnswerFrame, AttributeUpdate, Hello, Inbound, Payload, QuestionFrame, QuestionId, SnapshotHead,
+    SnapshotHeadError, Unanswered, Window,
 };
 
 /// Compares with a file, and returns what it holds.
@@ -36,9 +35,9 @@ fn head() -> SnapshotHead {
         window.accept(ProposalId { origin: 1, incarnation: 2, sequence });
     }
     let voters: Vec<u64> = cluster.voters().map(|member| member.id).collect();
-    let births = BTreeMap::from([(voters[0], 0x0102), (voters[1], 0x0304)]);
+    let directory_ids = BTreeMap::from([(voters[0], 0x0102), (voters[1], 0x0304)]);
     let mark = SnapshotMark { index: 300, term: 7, conf_state: (voters, vec![]).into() };
-    SnapshotHead { mark, cluster, window, births }
+    SnapshotHead::new(mark, cluster, window, directory_ids)
 }
 
 /// At levels 0 and 0 every member reads what preview 1 wrote, and preview 1 what every member writes.
@@ -64,41 +63,29 @@ fn a_snapshot_head_and_a_hello_name_the_history_from_library_level_5_on() {
     head.cluster.raise_levels(Levels::new(5, 4));
     let stored = golden("snapshot-head-history.hex", &head.encode());
     assert_eq!(SnapshotHead::decode(stored.into()).expect("readable for ever"), head);
-    let hello = HelloExtension { history, is_settled: true, ..HelloExtension::default() };
-    let stored = golden("hello-history.hex", &hello.add_to(&[]));
-    assert_eq!(HelloExtension::of(stored.into()).expect("readable for ever"), hello);
+    golden_hello("hello-history.hex", &Hello { history, is_settled: true, ..Hello::default() });
+}
+
+fn golden_hello(name: &str, hello: &Hello) {
+    let stored = golden(name, &hello.encode());
+    assert_eq!(&Hello::decode(stored.into()).expect("readable for ever"), hello);
 }
 
 #[test]
 fn a_hello_names_the_directory_that_has_acknowledged_entries() {
-    let hello =
-        HelloExtension { acknowledged: 9, receiver_birth: 0x0102, ..HelloExtension::default() };
-    let stored = golden("hello-receiver.hex", &hello.add_to(&[]));
-    assert_eq!(HelloExtension::of(stored.clone().into()).expect("readable for ever"), hello);
-    assert_eq!(Hello::decode(stored.into()).expect("the field is skipped"), Hello::default());
+    let hello = Hello { acknowledged: 9, receiver_directory_id: 0x0102, ..Hello::default() };
+    golden_hello("hello-receiver.hex", &hello);
 }
 
 #[test]
-fn a_hello_names_levels_in_fields_that_the_first_release_skips() {
-    let hello = Hello { birth: 9, last_index: 300, term: 7, peer_urls: vec!["http://a:1".into()] };
-    golden("hello-1.hex", &hello.encode());
-    let levels = Levels { library: 1, machine: 2 };
-    let stored = golden("hello-2.hex", &Readable::add_to(&hello, levels));
-    assert_eq!(Hello::decode(stored.clone().into()).expect("readable for ever"), hello);
-    assert_eq!(Readable::of(stored.into()).expect("readable for ever"), levels);
-}
+fn a_hello_keeps_the_bytes_of_its_log_its_levels_and_its_questions() {
+    let peer_urls = vec!["http://a:1".into()];
+    let hello = Hello { directory_id: 9, last_index: 300, term: 7, peer_urls, ..Hello::default() };
+    golden_hello("hello-1.hex", &hello);
 
-#[test]
-fn a_hello_names_abilities_in_fields_that_earlier_versions_skip() {
-    let hello = Hello { birth: 9, last_index: 300, term: 7, peer_urls: vec!["http://a:1".into()] };
-    let levels = Levels { library: 1, machine: 2 };
-    let with_levels = Readable::add_to(&hello, levels);
-    let abilities = Abilities::all();
-    let stored = golden("hello-3.hex", &abilities.add_to(&with_levels));
-    assert_eq!(Abilities::of(stored.clone().into()).expect("readable for ever"), abilities);
-    assert_eq!(Readable::of(stored.clone().into()).expect("readable for ever"), levels);
-    assert_eq!(Hello::decode(stored.into()).expect("readable for ever"), hello);
-    assert_eq!(Abilities::of(with_levels).expect("a hello"), Abilities::default());
+    let hello = Hello { library_level: 1, machine_level: 2, ..hello };
+    golden_hello("hello-2.hex", &hello);
+    golden_hello("hello-3.hex", &Hello { reads_questions: true, ..hello });
 }
 
 #[test]

@@ -8,7 +8,7 @@ use oarlock_membership::{History, Levels};
 use prost::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use crate::levels::{HISTORY, Rises};
+use crate::levels::{HISTORY, LevelUpgrades};
 use crate::peer::history_id;
 use crate::proposal::is_attributes;
 use crate::{AttributeUpdate, Payload};
@@ -29,7 +29,7 @@ pub fn entry_data(to: Levels, id: u64) -> Bytes {
 /// The history that an entry begins, if it does.
 #[must_use]
 pub fn begun_by(entry: &Entry) -> Option<History> {
-    if Rises::of(entry)?.library < HISTORY {
+    if LevelUpgrades::of(entry)?.library < HISTORY {
         return None;
     }
     let EntryField { id } = EntryField::decode(entry.data.get(1..)?).ok()?;
@@ -38,15 +38,15 @@ pub fn begun_by(entry: &Entry) -> Option<History> {
 
 /// The member and the data directory id that an entry publishes, if it does.
 #[must_use]
-pub fn birth_in(entry: &Entry) -> Option<(u64, u64)> {
+pub fn directory_id_in(entry: &Entry) -> Option<(u64, u64)> {
     if !is_attributes(entry) {
         return None;
     }
     match Payload::of(entry) {
         Ok(Payload::Attributes {
-            update: AttributeUpdate::Publish { member, birth: birth @ 1.., .. },
+            update: AttributeUpdate::Publish { member, directory_id: directory_id @ 1.., .. },
             ..
-        }) => Some((member, birth)),
+        }) => Some((member, directory_id)),
         _ => None,
     }
 }
@@ -100,7 +100,10 @@ mod tests {
         let data = entry_data(Levels::new(5, 4), HISTORY.id);
         assert_eq!(data, b"\x03\x08\x05\x10\x04\x19\x02\x01\0\0\0\0\0\0"[..]);
         let entry = convert::entry(7, 2, EntryType::EntryNormal, data);
-        assert_eq!((Rises::of(&entry), begun_by(&entry)), (Some(Levels::new(5, 4)), Some(HISTORY)));
+        assert_eq!(
+            (LevelUpgrades::of(&entry), begun_by(&entry)),
+            (Some(Levels::new(5, 4)), Some(HISTORY))
+        );
     }
 
     #[test]

@@ -4,13 +4,13 @@
 
 mod peer;
 pub use peer::{
-    Abilities, AnswerFrame, Forward, ForwardKind, ForwardRefusal, ForwardReply, Hello, Inbound,
-    MAX_ENTRIES, MAX_HEAD, QuestionFrame, QuestionId, Refused, Route, Unanswered, View, Way,
-    WireError, check_conf_state, decode, decode_snapshot, encode, encode_answer, encode_forward,
+    AnswerFrame, Channel, Forward, ForwardKind, ForwardRefusal, ForwardReply, Hello, Inbound,
+    MAX_ENTRIES, MAX_HEAD, QuestionFrame, QuestionId, Refused, Route, Unanswered, View, WireError,
+    check_conf_state, decode, decode_snapshot, encode, encode_answer, encode_forward,
     encode_forward_reply, encode_question, encode_snapshot, promise, route, set_promise, validate,
 };
 #[doc(hidden)]
-pub use peer::{Framer, HelloExtension, into_envelope, is_acknowledgement};
+pub use peer::{Framer, into_envelope, is_acknowledgement};
 
 mod proposal;
 pub use proposal::{AttributeUpdate, ComparisonStep, Payload, Verdict, Window, WindowError};

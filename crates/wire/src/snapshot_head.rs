@@ -39,7 +39,8 @@ pub struct SnapshotHead {
     /// The proposals applied up to there.
     pub window: Window,
     /// The data directory ids that members have published, by member.
-    pub births: BTreeMap<u64, u64>,
+    pub directory_ids: BTreeMap<u64, u64>,
+    summary: Option<Box<LogSummary>>,
 }
 
 /// Why the head of a snapshot cannot be used.
@@ -99,7 +100,7 @@ struct HeadRecord {
     #[prost(bytes = "bytes", tag = "6")]
     window: Bytes,
     #[prost(message, repeated, tag = "7")]
-    births: Vec<Birth>,
+    directory_ids: Vec<DirectoryId>,
     #[prost(uint32, tag = "8")]
     library_level: u32,
     #[prost(uint32, tag = "9")]
@@ -131,11 +132,11 @@ impl HeadRecord {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct Birth {
+struct DirectoryId {
     #[prost(fixed64, tag = "1")]
     member: u64,
     #[prost(fixed64, tag = "2")]
-    birth: u64,
+    directory_id: u64,
 }
 
 impl SnapshotHead {
@@ -145,9 +146,9 @@ impl SnapshotHead {
         mark: SnapshotMark,
         cluster: Cluster,
         window: Window,
-        births: BTreeMap<u64, u64>,
+        directory_ids: BTreeMap<u64, u64>,
     ) -> Self {
-        Self { mark, cluster, window, births }
+        Self { mark, cluster, window, directory_ids, summary: None }
     }
 
     /// The limit for an encoded head in bytes, so that it fits into the head of a message.
@@ -162,7 +163,10 @@ impl SnapshotHead {
     /// Encodes only the head.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let births = self.births.iter().map(|(&member, &birth)| Birth { member, birth });
+        let directory_ids = self
+            .directory_ids
+            .iter()
+            .map(|(&member, &directory_id)| DirectoryId { member, directory_id });
         let levels = self.cluster.levels();
         let record = HeadRecord {
             version: if levels == Levels::ZERO { VERSION_1 } else { VERSION_2 },
@@ -171,7 +175,7 @@ impl SnapshotHead {
             conf_state: Some(convert::conf_state_to_record(&self.mark.conf_state)),
             cluster: self.cluster.encode().into(),
             window: self.window.encode().into(),
-            births: births.collect(),
+            directory_ids: directory_ids.collect(),
             library_level: levels.library,
             machine_level: levels.machine,
             summary: self.summary().cloned(),
@@ -201,17 +205,21 @@ impl SnapshotHead {
         peer::check_conf_state(&conf_state).map_err(inconsistent)?;
 
         let window = Window::decode(&record.window).map_err(malformed)?;
-        let births = record.births.iter().map(|birth| (birth.member, birth.birth)).collect();
+        let directory_ids = record
+            .directory_ids
+            .iter()
+            .map(|directory_id| (directory_id.member, directory_id.directory_id))
+            .collect();
         let mark = SnapshotMark { index: record.index, term: record.term, conf_state };
-        Ok(Self { mark, cluster, window, births }.with_summary(record.summary))
+        Ok(Self::new(mark, cluster, window, directory_ids).with_summary(record.summary))
     }
 
     /// The summary of the log up to this snapshot, if the head has one.
     #[doc(hidden)]
     #[must_use]
     pub fn summary(&self) -> Option<&LogSummary> {
-        // An apply loop of the user's own carries the window into later heads, without updating the summary.
-        self.window.summary.as_deref().filter(|summary| summary.commit == self.mark.index)
+        // The mark is public, and the summary describes the log only up to the index at which it was made.
+        self.summary.as_deref().filter(|summary| summary.commit == self.mark.index)
     }
 
     /// The index and the term of this snapshot's last entry in each recent term, in ascending order.
@@ -225,7 +233,7 @@ impl SnapshotHead {
     #[doc(hidden)]
     #[must_use]
     pub fn with_summary(mut self, summary: Option<LogSummary>) -> Self {
-        self.window.summary = summary.filter(LogSummary::is_well_formed).map(Box::new);
+        self.summary = summary.filter(LogSummary::is_well_formed).map(Box::new);
         self
     }
 
@@ -296,7 +304,7 @@ impl SnapshotHead {
         Ok((Self::decode(head.into())?, has_content))
     }
 
-    /// The cluster's limit of learners. `None` for the snapshot of a founding from a backup, which is written
+    /// The cluster's limit of learners. `None` for the snapshot of a bootstrapping from a backup, which is written
     /// before the owner can set the limit.
     #[doc(hidden)]
     #[must_use]

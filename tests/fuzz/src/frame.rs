@@ -4,7 +4,7 @@
 
 use oarlock_wal::testing::SimDisk;
 
-use super::bytes::Bytes;
+use super::input::Bytes;
 use super::open::{look, put};
 
 const SIZE: usize = 32 << 10;

@@ -9,7 +9,7 @@ use oarlock_kv::{
     command::{self, Action, Entry},
 };
 
-use super::bytes::Bytes;
+use super::input::Bytes;
 
 fn image(store: &Store, note: u64) -> Vec<u8> {
     let mut image = Vec::new();
@@ -20,7 +20,7 @@ fn image(store: &Store, note: u64) -> Vec<u8> {
 /// Entries of a log, each a byte with its length and then its bytes. The first byte is the level.
 pub fn kv_entries(data: &[u8]) {
     let mut data = Bytes(data);
-    let level = [Level::Latest, Level::History, Level::Latest, Level::LeaseCheckpoints]
+    let level = [Level::NoHistory, Level::History, Level::NoHistory, Level::LeaseCheckpoints]
         [usize::from(data.byte() % 4)];
     let [mut asked, mut follower] = [Store::new(level), Store::new(level)];
     while !data.is_empty() {
@@ -73,12 +73,12 @@ pub fn kv_backup(data: &[u8]) {
     bytes.resize(pages as usize * PAGE, 0);
 
     let _ = backup::status(&&bytes[..]);
-    let Ok(restored) = backup::read_with(&&bytes[..], Checksum::Ignored, UsersPolicy::Keep) else {
+    let Ok(restored) = backup::read(&&bytes[..], Checksum::Ignored, UsersPolicy::Keep) else {
         return;
     };
     let mut file = std::io::Cursor::new(Vec::new());
     restored.store.write_backup(Origin::default(), &mut file).expect("memory");
-    let again = backup::read_with(&&file.into_inner()[..], Checksum::Required, UsersPolicy::Keep)
+    let again = backup::read(&&file.into_inner()[..], Checksum::Required, UsersPolicy::Keep)
         .expect("just written");
     assert_eq!(image(&again.store, 0), image(&restored.store, 0), "written, but as another store");
     kv_image(&[&[0], &image(&restored.store, 0)[..]].concat());

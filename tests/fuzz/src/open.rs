@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use oarlock_wal::repair::{ApplyOptions, Finding};
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Batch, Entry, HardState, Options, SnapshotMark, Vfs};
 
-use super::bytes::Bytes;
+use super::input::Bytes;
 
 const DIR: &str = "/wal";
 
@@ -84,6 +85,7 @@ pub(crate) fn look(disk: &SimDisk) {
         let range = log.first_index()..log.last_index().saturating_add(1);
         let _ = log.entries(range, u64::MAX);
     }
+    repair(&disk.fork());
     for verify in [false, true] {
         let disk = disk.fork();
         let Ok(log) = options(&disk).verify(verify).open(DIR) else { continue };
@@ -97,5 +99,15 @@ pub(crate) fn look(disk: &SimDisk) {
             (next.first_index(), next.last_index(), next.hard_state(), next.snapshot()),
             said
         );
+    }
+}
+
+/// A log that a repair has accepted opens, with all its entries.
+fn repair(disk: &SimDisk) {
+    let Ok(plan) = options(disk).plan_repair(DIR) else { return };
+    let _ = plan.to_string();
+    let is_damaged = matches!(plan.finding, Finding::Damaged { .. });
+    if is_damaged && plan.apply(&ApplyOptions::new().accept_loss(true)).is_ok() {
+        options(disk).verify(true).open(DIR).expect("a repaired log opens");
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Batch, Entry, SnapshotMark, Wal};
 
-use super::bytes::Bytes;
+use super::input::Bytes;
 use super::open::options;
 
 const DIR: &str = "/wal";
@@ -83,8 +83,9 @@ pub fn operations(data: &[u8]) {
                 let index = (model.last + size % 9).saturating_sub(4).max(model.mark.0);
                 (model.mark, model.last) = ((index, term), index);
                 model.entries.clear();
-                let _ =
-                    log.append(&Batch::install(SnapshotMark::new(index, term, ""))).expect("valid");
+                let _ = log
+                    .append_replacing(&Batch::install(SnapshotMark::new(index, term, "")))
+                    .expect("valid");
                 since.push(model);
             }
             6 => {

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use oarlock_wal::snapshot::{Options, SnapshotStore};
 use oarlock_wal::testing::{SimDisk, Unsynced};
 
-use super::bytes::Bytes;
+use super::input::Bytes;
 
 const DIR: &str = "/snap";
 const FILE: &str = "/snap/0000000000000005-0000000000000002.snap";

@@ -1,5 +1,5 @@
 //! Ports that belong to one test process, also while the server that listens on them is down, and what else a test
-//! needs of its machine.
+//! needs of its machine. Also the one way in which tests wait for a condition.
 #![forbid(unsafe_code)]
 
 use std::io;
@@ -9,6 +9,9 @@ use std::sync::{Mutex, PoisonError};
 
 mod machine;
 pub use machine::{raise_file_limit, require_addresses, require_proc, require_that, skip};
+
+mod wait;
+pub use wait::{poll, wait_for, wait_until};
 
 // Included, and not imported, so that the tests of `wal` and `kv` need not build the simulator.
 #[path = "../../../crates/sim/src/seeds.rs"]

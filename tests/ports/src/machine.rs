@@ -120,12 +120,14 @@ mod tests {
             return;
         }
         let file = std::env::temp_dir().join(format!("oarlock-skips-{}", std::process::id()));
+
         for (require, passes) in [("all", false), ("", true)] {
             let setup =
                 format!("export OARLOCK_SKIPS='{}' OARLOCK_REQUIRE={require}", file.display());
             let output = in_child(&setup);
             assert_eq!(output.status.success(), passes, "{output:?}");
         }
+
         let written = std::fs::read_to_string(&file).expect("written");
         std::fs::remove_file(file).expect("ours");
         let thread = std::thread::current();

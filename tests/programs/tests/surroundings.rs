@@ -8,13 +8,13 @@ use std::{env, fs};
 use oarlock_host::{Group, Host, HostBuilder};
 use oarlock_raftnode::{
     ApplyError, Committed, NodeHandle, NodeSetup, RestoreError, SnapshotId, SnapshotView,
-    StateMachine,
+    StartMode, StateMachine,
 };
 use oarlock_service::{Node, Service};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::{Handle, Runtime};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Counts its commands. With a runtime, it waits on that to restore, as one in front of an async database does.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -27,12 +27,18 @@ impl StateMachine for Count {
         Ok(Service::apply(self, ()))
     }
 
+    fn applied_index(&self) -> u64 {
+        0
+    }
+
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
         Ok(Box::new(self.clone()))
     }
 
     fn restore(&mut self, _: SnapshotId, content: &mut dyn Read) -> Result<(), RestoreError> {
-        self.1.iter().for_each(|runtime| runtime.block_on(tokio::task::yield_now()));
+        if let Some(runtime) = &self.1 {
+            runtime.block_on(tokio::task::yield_now());
+        }
         self.0 = io::read_to_string(content)?.parse()?;
         Ok(())
     }
@@ -59,7 +65,10 @@ fn url() -> String {
 }
 
 fn start_node(dir: &Path, url: &str, count: Count) -> NodeHandle<u64> {
-    NodeSetup::new(dir, url).founding_delay(Duration::ZERO).found(&[url], count).expect("starts")
+    NodeSetup::new(dir, url)
+        .founding_delay(Duration::ZERO)
+        .start(&[url], StartMode::Plain, count)
+        .expect("starts")
 }
 
 fn start_host(
@@ -76,7 +85,7 @@ fn start_host(
 /// Proposes a command and takes a snapshot. Returns the count.
 async fn step(node: &NodeHandle<u64>) -> u64 {
     let count = node.propose("x").await.expect("applied").output;
-    node.snapshot_now(PATIENCE).await.expect("written");
+    node.snapshot_now(WAIT_TIMEOUT).await.expect("written");
     count
 }
 
@@ -103,9 +112,9 @@ fn nodes_services_hosts_and_servers_stay_in_the_directory_of_their_start() {
             "W10"
         );
         assert_eq!(service.propose(()).wait().expect("applied"), start, "W10");
-        service.handle().snapshot_now(PATIENCE).wait().expect("written");
+        service.handle().snapshot_now(WAIT_TIMEOUT).wait().expect("written");
         let client =
-            oarlock_tests::Client::new(&server.endpoints()[0], PATIENCE).expect("a client");
+            oarlock_tests::Client::new(&server.endpoints()[0], WAIT_TIMEOUT).expect("a client");
         let revisions: Vec<_> = (0..10).map(|_| client.put("k", "v").expect("applied")).collect();
         assert_eq!(revisions[9] as u64, 1 + 10 * start, "W10");
         server.stop().expect("stops");
@@ -148,13 +157,14 @@ fn membership_and_the_transport_accept_the_same_hosts_and_ports() {
             .iter()
             .flat_map(move |zone| [format!("[{address}{zone}]"), format!("{address}{zone}")])
     });
+
     let mut valid = 0;
     for host in bracketed.chain(names.map(String::from)) {
         for port in ["", ":", ":0", ":1", ":+1", ":65535", ":65536"] {
             let url = format!("http://{host}{port}");
             let is_valid = oarlock_membership::check_peer_url(&url).is_ok();
             assert_eq!(
-                oarlock_transport::check_peer_urls(1, &[url.clone()]).is_ok(),
+                oarlock_transport::check_peer_urls(1, std::slice::from_ref(&url)).is_ok(),
                 is_valid,
                 "{url}"
             );

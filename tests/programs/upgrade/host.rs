@@ -30,6 +30,10 @@ impl StateMachine for List {
         Ok(())
     }
 
+    fn applied_index(&self) -> u64 {
+        0
+    }
+
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
         Ok(Box::new(View(self.0.lock().unwrap().clone())))
     }
@@ -52,6 +56,14 @@ impl Machines for Lists {
         let list = self.0[group.id as usize - 1].clone();
         list.0.lock().unwrap().clear();
         Ok(list)
+    }
+
+    fn destroy(&self, _: Group) -> Result<(), ApplyError> {
+        Ok(()) // no group is removed
+    }
+
+    fn accept(&self, _: Group, _: &[u8]) -> bool {
+        true
     }
 }
 

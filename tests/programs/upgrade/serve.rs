@@ -1,4 +1,5 @@
 //! The requests that `cargo xtask upgrade` sends to a member. Each has its own connection, and is one line.
+#![allow(clippy::print_stderr, reason = "the test shows what a member has printed")]
 
 use crate::raftnode::{Config, NodeHandle};
 use std::io::{self, BufRead, BufReader, Write};

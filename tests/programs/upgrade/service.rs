@@ -33,7 +33,7 @@ impl Member for Node<List> {
     }
 
     fn stop(&self) -> Outcome {
-        Ok(Node::stop(self).wait()?)
+        Ok(Self::stop(self).wait()?)
     }
 }
 

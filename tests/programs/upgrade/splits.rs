@@ -1,10 +1,12 @@
 //! A host with one list of numbers, which moves from group to group. The list's group hands it to a child five times a
-//! second, and is then deleted. This program needs the API of preview 6.
+//! second, and is then deleted.
 
 mod serve;
 
 use oarlock_host::raftnode::{self, ApplyError, Committed, RestoreError, SnapshotId, SnapshotView};
-use oarlock_host::{Error, Group, Host, HostBuilder, Machines, NodeHandle, StateMachine, group_config};
+use oarlock_host::{
+    Error, Group, Host, HostBuilder, Machines, NodeHandle, StateMachine, group_config,
+};
 use serve::{Member, Outcome};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -42,12 +44,18 @@ impl StateMachine for List {
             return Ok(false);
         }
         if entry.data == SPLIT {
-            self.0.fork(entry, self.0.id + 1, |child| Ok(List(child, Arc::new(Mutex::new(state.clone())))))?;
+            self.0.fork(entry, self.0.id + 1, |child| {
+                Ok(Self(child, Arc::new(Mutex::new(state.clone()))))
+            })?;
             *state = State { has_split: true, numbers: Vec::new() };
         } else {
             state.numbers.extend_from_slice(entry.data);
         }
         Ok(true)
+    }
+
+    fn applied_index(&self) -> u64 {
+        0
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
@@ -78,6 +86,10 @@ impl Machines for Lists {
     fn destroy(&self, group: Group) -> Result<(), ApplyError> {
         self.0.lock().unwrap().remove(&group.id);
         Ok(())
+    }
+
+    fn accept(&self, _: Group, _: &[u8]) -> bool {
+        true
     }
 }
 
@@ -110,7 +122,8 @@ impl Member for Host<Lists> {
     fn list(&self) -> Outcome<Vec<u64>> {
         let (id, node) = latest(self)?;
         node.read_index().wait()?;
-        let state = self.machines().0.lock().unwrap().get(&id).cloned().ok_or("the group is deleted")?;
+        let state =
+            self.machines().0.lock().unwrap().get(&id).cloned().ok_or("the group is deleted")?;
         let state = state.lock().unwrap();
         if state.has_split {
             return Err("the group has split".into());

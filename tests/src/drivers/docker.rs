@@ -161,7 +161,7 @@ impl Deployment {
         ensure(kept == 0, || format!("{kept} containers are not recreated"))
     }
 
-    /// Returns the restored revision.
+    /// Returns the revision of the backup.
     fn back_up_and_restore(&self, round: u32, ledger: &mut Ledger) -> Outcome<i64> {
         let revision =
             || retry("a read", BOUND, || Ok(self.cluster.client(0)?.prefix("none")?.revision));
@@ -175,7 +175,7 @@ impl Deployment {
         self.project.run("cp backup-*.db backup.db")?;
         self.project.run(&self.project.manual("--entrypoint oarlock-restore")?)?;
         self.project.run(UP)?;
-        let restored = revision()?;
+        let restored = revision()? - 1_000_000_000; // the revisions that a restore skips (D9)
         ensure(during_backup.contains(&restored), || {
             format!("revision {restored} is restored from a backup of {during_backup:?}")
         })?;

@@ -9,11 +9,13 @@ mod monitor;
 
 use crate::background::Background;
 use crate::failure::ensure;
+use crate::server::ClientTls;
 use crate::wait::retry;
-use crate::{Cluster, Outcome, Scratch, pb};
+use crate::{Cluster, Outcome, Scratch, free_port, pb};
 use monitor::{Monitor, SPEED};
+use oarlock_transport::tls::Request;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use tonic::Code;
 
 /// How long a step may take: the longest window of a rule, which is four hours, and some time for a busy machine.
@@ -41,6 +43,7 @@ pub fn prometheus(scratch: &Scratch, say: &mut dyn FnMut(&str)) -> Outcome {
     test.lost_leader()?;
     test.failing_requests()?;
     test.no_targets()?;
+    test.expiring_certificate()?;
     test.corrupt_alarm()?;
     test.stalled_disk()?;
     test.reverted_disk()?;
@@ -118,6 +121,30 @@ impl AlertTest<'_> {
         self.expect_firing(ALERTS)?;
         monitor::set_targets(self.dir, &self.cluster.members)?;
         self.expect_end("no targets", ALERTS)
+    }
+
+    /// A member starts with a certificate near its end, and then gets one that is merely past two thirds of its life.
+    fn expiring_certificate(&mut self) -> Outcome {
+        const ALERTS: &[&str] = &["OarlockCertificateExpiresSoon"];
+        const HOUR: Duration = Duration::from_secs(3600);
+        let (cert, key) = (self.dir.join("own.pem"), self.dir.join("own.key"));
+        let issue_for_a_day = |age: Duration| -> Outcome {
+            let start = SystemTime::now() - age;
+            let request = Request::new(["127.0.0.1"]).valid(start, start + 24 * HOUR);
+            Ok(request.self_signed()?.write(&cert, &key)?)
+        };
+
+        issue_for_a_day(22 * HOUR)?;
+        let follower = self.follower()?;
+        let member = &mut self.cluster.members[follower];
+        member.stop(STEP_TIMEOUT)?;
+        member.flags.client_tls =
+            Some(ClientTls { cert: cert.clone(), key: key.clone(), port: free_port()? });
+        member.start()?;
+        self.expect_firing(ALERTS)?;
+
+        issue_for_a_day(17 * HOUR)?;
+        self.expect_end("a certificate near its end", ALERTS)
     }
 
     fn corrupt_alarm(&mut self) -> Outcome {

@@ -37,7 +37,7 @@ pub fn compare_with_twins(seed: u64, steps: usize) -> Result<Comparisons, String
         .max_inflight_msgs(rng.usize(1..=8))
         .max_size_per_msg(1 << rng.u32(5..=12))
         .snapshot_catchup_entries(rng.u64(..4));
-    world.found(&Vec::from_iter(1..=rng.u64(1..=5)))?;
+    world.bootstrap(&Vec::from_iter(1..=rng.u64(1..=5)))?;
     let mut highest_id = world.cluster.members.len() as u64;
     for step in 0..steps {
         world.random_input(&mut rng, &mut highest_id);

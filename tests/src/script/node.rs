@@ -7,8 +7,9 @@ use oarlock_core::driver::snapshot::{SnapshotNotice, Written};
 use oarlock_raftnode::core::{AfterPersist, Effects, Event, Persist};
 use oarlock_raftnode::membership::ProposalId;
 use oarlock_raftnode::raft::eraftpb::Entry;
+use oarlock_raftnode::storage::MemStore;
 use oarlock_raftnode::testing::witness::text;
-use oarlock_raftnode::{MemStore, Payload};
+use oarlock_raftnode::wire::Payload;
 use oarlock_sim::harness::{self, Activity, Error, Job, MemDisk, Process, Words};
 
 use super::net::Net;

@@ -2,7 +2,8 @@
 
 use oarlock_raftnode::bootstrap::Boot;
 use oarlock_raftnode::membership::{ChangeEntry, UncommittedTail};
-use oarlock_raftnode::{Config, Levels, SnapshotStore};
+use oarlock_raftnode::storage::SnapshotStore;
+use oarlock_raftnode::{Config, Levels};
 use oarlock_sim::harness::Member;
 
 use super::arguments::{Arguments, Links};
@@ -76,7 +77,7 @@ impl World {
             }
             "nodes" => {
                 let ids = std::iter::from_fn(|| args.optional().transpose());
-                self.found(&ids.collect::<Result<Vec<u64>, _>>()?)?;
+                self.bootstrap(&ids.collect::<Result<Vec<u64>, _>>()?)?;
             }
             "join" => self.join(args.number()?, args.number()?)?,
             "auto" => self.auto = args.flag()?,

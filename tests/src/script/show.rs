@@ -1,7 +1,8 @@
 //! The commands that print logs, disks and states.
 
+use oarlock_raftnode::SnapshotId;
+use oarlock_raftnode::storage::{LogReader, LogStore};
 use oarlock_raftnode::testing::witness::text;
-use oarlock_raftnode::{LogReader, LogStore, SnapshotId};
 use oarlock_sim::harness::Write;
 
 use super::world::World;

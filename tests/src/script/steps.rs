@@ -1,9 +1,13 @@
 //! The steps of one node, as the commands name them.
 
+use oarlock_raftnode::ProposeError;
 use oarlock_raftnode::core::{Core, StepError};
+use oarlock_raftnode::error::{TransferError, Unknown};
 use oarlock_raftnode::membership::ChangeEntry;
+use oarlock_raftnode::status::Role;
+use oarlock_raftnode::storage::LogError;
 use oarlock_raftnode::testing::witness::text;
-use oarlock_raftnode::{AttributeUpdate, LogError, ProposeError, Role, TransferError, Unknown};
+use oarlock_raftnode::wire::AttributeUpdate;
 use oarlock_sim::harness::{Error, Packet, Proposal, Transmission, is_accepted};
 
 use super::node::{Context, Env, Node};
@@ -76,7 +80,7 @@ impl World {
     /// With twins only a leader is ticked, because a follower and its twin would time out at different ticks.
     pub(super) fn tick(&mut self, id: u64) {
         self.step(id, |node, cx| {
-            node.send_last_words(cx);
+            node.send_final_heartbeats(cx);
             if cx.env.twins.are_enabled() && node.core.vitals().role != Role::Leader {
                 return Ok(());
             }
@@ -179,8 +183,12 @@ impl World {
 
     pub(super) fn publish(&mut self, member: u64, name: &str) {
         let client_urls = vec![format!("http://{name}:2")];
-        let update =
-            AttributeUpdate::Publish { member, name: name.into(), client_urls, birth: member };
+        let update = AttributeUpdate::Publish {
+            member,
+            name: name.into(),
+            client_urls,
+            directory_id: member,
+        };
         self.request(member, format!("publish {name}"), Proposal::Attributes(update));
     }
 

@@ -9,15 +9,16 @@
 
 use std::collections::BTreeMap;
 
-use oarlock_raftnode::core::should_wait_wal_sync;
+use oarlock_core::should_wait_wal_sync;
 use oarlock_raftnode::membership::ChangeEntry;
 use oarlock_raftnode::raft::eraftpb::{
     Entry, EntryType, HardState, Message, MessageType, Snapshot,
 };
 use oarlock_raftnode::raft::storage::MemStorage;
 use oarlock_raftnode::raft::{Config, RawNode, StateRole};
+use oarlock_raftnode::status::{Role, Vitals};
+use oarlock_raftnode::storage::convert;
 use oarlock_raftnode::testing::witness::Witness;
-use oarlock_raftnode::{Role, Vitals, convert};
 
 use super::node::Node;
 
@@ -245,7 +246,7 @@ impl Twins {
     /// Compares a core with its twin. The error describes a forbidden difference.
     pub(super) fn compare(&mut self, node: &Node) -> Result<(), String> {
         let id = node.id;
-        if !node.core.is_driven() {
+        if !node.core.is_participating() {
             self.ended(id);
         }
         let Some(twin) = self.twins.get(&id) else { return Ok(()) };

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use oarlock_raftnode::bootstrap::{Boot, Standalone, boot};
 use oarlock_raftnode::core::Core;
+use oarlock_raftnode::error::StartError;
 use oarlock_raftnode::hosted::with_seeded_ids;
 use oarlock_raftnode::membership::UncommittedTail;
-use oarlock_raftnode::{Config, Levels, LogReader, StartError};
+use oarlock_raftnode::storage::LogReader;
+use oarlock_raftnode::{Config, Levels};
 use oarlock_sim::harness::{Cluster, Error, MemDisk, Member, Options, founders};
 
 use super::net::Link;
@@ -58,10 +60,10 @@ impl World {
         self.cluster.ids().into_iter().filter(|id| self.cluster.node(*id).is_none()).collect()
     }
 
-    /// Founds a cluster, and lets its members apply the founding entries.
-    pub(super) fn found(&mut self, ids: &[u64]) -> Result<(), String> {
+    /// Bootstraps a cluster, and lets its members apply the bootstrap entries.
+    pub(super) fn bootstrap(&mut self, ids: &[u64]) -> Result<(), String> {
         let cluster = founders(CLUSTER, ids.iter().copied()).map_err(|error| error.to_string())?;
-        self.cluster.found(&cluster);
+        self.cluster.bootstrap(&cluster);
         for &id in ids {
             self.start(id, &Boot::New { id, cluster: cluster.clone() });
         }
@@ -110,7 +112,7 @@ impl World {
         let mut rehearsal = member.host.store.crash();
         member.crash(0);
 
-        let how = Boot::Standalone(Standalone { tail, keep_cluster_id: false, again: false });
+        let how = Boot::Standalone(Standalone::new(tail));
         let seed = fastrand::get_seed(); // so that both draw the same history id
         match with_seeded_ids(|| boot(&mut rehearsal, &member.host.snapshots, &how)) {
             Ok(recovered) if recovered.rescued.is_some() => {

@@ -1,5 +1,5 @@
-//! The upgrade of members whose CA has expired, which cebf256 did not notice (C9). The steps are those of
-//! docs/operate/secure.md, *Replace an invalid CA certificate*.
+//! The upgrade of members that speak TLS, and whose CA has expired (C9). They start with `--ignore-ca-limits`, which
+//! docs/operate/secure.md, *Replace an invalid CA certificate*, offers until there are new certificates.
 
 use super::Version;
 use crate::cluster::{Cluster, START_TIMEOUT};
@@ -9,7 +9,6 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 const FLAG: &str = "--ignore-ca-limits";
 
@@ -23,14 +22,11 @@ pub fn upgrade_with_expired_ca(
     to: &Version,
     say: &mut dyn FnMut(&str),
 ) -> Outcome {
-    let help = String::from_utf8(Command::new(&from.binary).arg("--help").output()?.stdout)?;
-    if !help.contains("--peer-crl-file") {
-        say("the old version has no TLS, and so no CA that could have expired");
-        return Ok(());
-    }
-    let mut from = from.clone();
-    from.flags.extend(help.contains(FLAG).then(|| FLAG.to_owned()));
-    let lenient = Version { flags: [&to.flags[..], &[FLAG.to_owned()]].concat(), ..to.clone() };
+    let with_flag = |version: &Version| Version {
+        flags: [&version.flags[..], &[FLAG.to_owned()]].concat(),
+        ..version.clone()
+    };
+    let (from, lenient) = (with_flag(from), with_flag(to));
 
     fs::create_dir_all(dir)?;
     let files = PeerTls { accepts: Accepts::OnlyTls, ..PeerTls::new(dir, "member") };

@@ -118,8 +118,16 @@ impl Upgrade<'_> {
         let now = self.ask(0, "levels")?;
         ensure(now == levels, || format!("levels {now} beside a member that reads {levels}"))?;
         self.restart(2, new)?;
-        say(&format!("three new members are at levels {}", self.wait_for_highest_levels()?));
+        let new_levels = self.wait_for_highest_levels()?;
+        say(&format!("three new members are at levels {new_levels}"));
         self.expect_progress()?;
+
+        if new_levels == levels {
+            for program in [old, new] {
+                (0..3).try_for_each(|place| self.restart(place, program))?;
+            }
+            say("the levels are the old ones, so all three went back, and were upgraded again");
+        }
 
         self.running.clear();
         (0..3).try_for_each(|place| self.start(place, new))?;

@@ -22,7 +22,7 @@ fn change_value(data_dir: &Path, value: &str) -> Outcome {
     let mut data = entries[first].data.to_vec();
     data[at] ^= 1;
     entries[first].data = Bytes::from(data);
-    log.wait(log.append(&Batch::of(&entries[first..]))?)?;
+    log.wait(log.append_replacing(&Batch::of(&entries[first..]))?)?;
     log.close()?;
     Ok(())
 }

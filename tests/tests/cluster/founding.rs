@@ -7,6 +7,9 @@ const FAST: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
 
 /// Starts two of three founders, and waits until they serve.
 fn start_two(cluster: &mut Cluster) -> Outcome {
+    for member in &mut cluster.members {
+        member.flags.extra.push("--bootstrap-with-majority".into());
+    }
     for member in &mut cluster.members[..2] {
         member.spawn()?;
     }
@@ -63,7 +66,7 @@ fn an_older_cluster_names_what_it_lacks_takes_a_late_founder_and_refuses_a_wiped
         assert_eq!(wiped.spawn()?.wait(SOON)?.code(), Some(EX_CONFIG));
         assert!(wiped.log_text().contains("already been bootstrapped"), "{}", wiped.log_text());
 
-        // It founds a cluster of its own while the others are down, and ends when the first of them is back.
+        // It bootstraps a cluster of its own while the others are down, and ends when the first of them is back.
         for member in &mut cluster.members {
             member.kill();
         }
@@ -146,7 +149,7 @@ fn a_member_that_was_tried_alone_does_not_join_as_its_own_cluster() {
         solo.kill();
         solo.flags = joining;
         assert_eq!(solo.spawn()?.wait(SOON)?.code(), Some(EX_CONFIG));
-        assert!(solo.log_text().contains("holds a cluster of its own"), "{}", solo.log_text());
+        assert!(solo.log_text().contains("has always run alone"), "{}", solo.log_text());
         Ok(())
     });
 }

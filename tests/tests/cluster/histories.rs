@@ -56,7 +56,7 @@ fn restore(backup: &str, list: &str, member: &mut Member) -> Outcome {
     tool(&["snapshot", "restore", backup, &name, &url, &list], member)
 }
 
-/// A founder does not found beside its own cluster (M9).
+/// A founder does not bootstrap beside its own cluster (M9).
 #[test]
 fn wiped_founders_yield_to_a_later_member_that_dials_or_waits_for_its_rescue() {
     scenario("later member", |scratch| {
@@ -108,7 +108,13 @@ fn an_empty_member_joins_only_once_the_stray_cluster_is_gone() {
         a.start()?;
         a.kill();
         a.flags.initial_cluster.clone_from(&b.flags.initial_cluster);
+        is_refused(a, EX_CONFIG, "has always run alone")?;
+
+        // It starts while the others are silent, and then goes on (M25).
+        b.kill();
+        c.kill();
         a.start()?;
+        c.spawn()?.wait_for_log("serving peers", SOON)?;
         wipe(b)?;
         waits(b, "answer for two clusters")?;
         c.kill();
@@ -121,7 +127,7 @@ fn an_empty_member_joins_only_once_the_stray_cluster_is_gone() {
     });
 }
 
-/// A cluster that is founded from a backup is a new one (M3).
+/// A cluster that is bootstrapped from a backup is a new one (M3).
 #[test]
 fn of_members_that_were_each_restored_alone_one_serves_and_takes_empty_ones() {
     scenario("restored alone", |scratch| {
@@ -143,7 +149,7 @@ fn of_members_that_were_each_restored_alone_one_serves_and_takes_empty_ones() {
     });
 }
 
-/// A cluster that is founded from a backup is a new one (M3).
+/// A cluster that is bootstrapped from a backup is a new one (M3).
 #[test]
 fn restored_members_form_no_majority_beside_one_that_was_forced() {
     scenario("restored and forced", |scratch| {
@@ -188,7 +194,7 @@ fn the_refused_rescue_of_a_copy_never_becomes_a_restart() {
     });
 }
 
-/// A cluster that is founded from a backup is a new one (M3).
+/// A cluster that is bootstrapped from a backup is a new one (M3).
 #[test]
 fn an_unlisted_dialler_holds_a_restored_member_back_only_with_a_majority() {
     scenario("restored beside survivors", |scratch| {
@@ -330,7 +336,9 @@ fn a_first_founder_with_another_token_is_named() {
         let mut cluster = Cluster::prepare(scratch.path(), 3, &[], &server_binary()?)?;
         let [a, b, _] = &mut cluster.members[..] else { unreachable!("three members") };
         a.flags.token = "tpyo".into();
-        a.spawn()?.wait_for_log("serving peers", SOON)?;
+        with_flags(a, &["--bootstrap-with-majority"])
+            .spawn()?
+            .wait_for_log("serving peers", SOON)?;
         is_refused(b, EX_CONFIG, &format!("the founder at {} has begun", a.flags.peer_url()))?;
         wipe(a)?;
         a.flags.token.clone_from(&b.flags.token);

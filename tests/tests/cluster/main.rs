@@ -7,6 +7,8 @@ mod damage;
 mod deploy;
 mod distance;
 mod founding;
+#[cfg(target_os = "linux")]
+mod guests;
 mod histories;
 mod locks;
 mod members;

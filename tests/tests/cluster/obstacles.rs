@@ -23,10 +23,10 @@ fn a_running_member_warns_of_what_would_stop_a_repair() {
         Administrator::enable(&mut cluster, &[])?;
         let client = cluster.client(0)?;
         accepted("the learner", || client.member_add(&learner.flags.peer_url(), true))?;
-        for text in ["a repair needs https", "raise --max-learners"] {
+        for text in ["a repair needs https", "raise --max-learners", "--initial-cluster lacks"] {
             cluster.members[0].process()?.wait_for_log(text, SOON)?;
         }
-        assert_eq!(warnings(&cluster), 3, "each obstacle is logged once");
+        assert_eq!(warnings(&cluster), 4, "each obstacle is logged once");
 
         let member = &mut cluster.members[0];
         member.flags.extra.push("--force-new-cluster".into());

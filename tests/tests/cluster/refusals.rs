@@ -2,7 +2,8 @@
 
 use crate::repair::{await_history, copy, put_back, write_through};
 use crate::util::{EX_CONFIG, EX_DATAERR, SOON, accepted, has_applied, put_eventually};
-use oarlock_raftnode::bootstrap::ask_members;
+use oarlock_raftnode::bootstrap::ask_members_with;
+use oarlock_raftnode::transport::TcpOptions;
 use oarlock_tests::{Cluster, Member, Outcome, Scratch, eventually, scenario, server_binary};
 use std::fs;
 use std::process::Command;
@@ -156,8 +157,10 @@ fn the_status_of_a_used_copy_without_a_history_id_advises_to_save_it() {
         let at = (cluster.leader(SOON)? + 1) % 3;
         let member = &mut cluster.members[at];
         eventually("the ids of all directories", SOON, || {
-            let known = ask_members(&[vec![member.flags.peer_url()]], SOON).pop()??;
-            known.voters().all(|voter| known.birth(voter.id).is_some()).then_some(())
+            let known =
+                ask_members_with(&TcpOptions::new(), &[vec![member.flags.peer_url()]], SOON)
+                    .pop()??;
+            known.voters().all(|voter| known.directory_id(voter.id).is_some()).then_some(())
         })?;
 
         restart_from_old_copy(scratch, member)?;
@@ -230,11 +233,12 @@ fn revert_majority(name: &str, more_elections: usize) {
     });
 }
 
-/// The one start call founds only if every peer is a fellow founder (M15).
+/// The one start call bootstraps only if every peer is a fellow founder (M15).
 #[test]
 fn a_late_founder_joins_once() {
     scenario("late founder", |scratch| {
-        let mut cluster = Cluster::prepare(scratch.path(), 3, &[], &server_binary()?)?;
+        let flags = ["--bootstrap-with-majority"];
+        let mut cluster = Cluster::prepare(scratch.path(), 3, &flags, &server_binary()?)?;
         let [a, b, c] = &mut cluster.members[..] else { unreachable!("three members") };
         a.spawn()?;
         b.start()?;
@@ -250,7 +254,7 @@ fn a_late_founder_joins_once() {
     });
 }
 
-/// The one start call founds only if every peer is a fellow founder (M15).
+/// The one start call bootstraps only if every peer is a fellow founder (M15).
 #[test]
 fn a_member_that_has_kept_only_snapshots_joins_only_under_a_new_id() {
     scenario("snapshots without a log", |scratch| {

@@ -1,4 +1,4 @@
-//! `cargo xtask upgrade` without an earlier binary: members that are capped at level 0.0 stand in for preview 1.
+//! `cargo xtask upgrade` without an earlier binary: members that are capped at level 0.0 stand in for the old ones.
 
 use oarlock_tests::{
     UpgradeOptions, Version, scenario, server_binary, upgrade, upgrade_with_expired_ca,
@@ -20,7 +20,7 @@ fn an_upgrade_member_by_member_loses_nothing() {
     });
 }
 
-/// C9. Members with `--ignore-ca-limits` stand in for cebf256.
+/// C9. The old members run with `--ignore-ca-limits`.
 #[test]
 fn an_upgrade_with_an_expired_ca_cuts_nobody_off() {
     scenario("expired CA", |scratch| {

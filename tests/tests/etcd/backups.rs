@@ -4,7 +4,7 @@ use std::{fs, io::Cursor, path::Path};
 
 use oarlock_kv::{
     Answer, Store,
-    backup::{self, Checksum, Origin},
+    backup::{self, Checksum, Origin, UsersPolicy},
     pb::{
         Compaction, DeleteRangeRequest, Grant, PutRequest, RangeRequest, RequestOp, TxnRequest,
         command::Op, request_op::Request,
@@ -93,7 +93,7 @@ fn assert_same(server: &Etcd, store: &Store) -> Outcome {
 fn save(server: &Etcd, ctl: &Path, file: &Path) -> Outcome<Store> {
     etcdctl(ctl, &server.url, &["snapshot", "save", &file.to_string_lossy()])?;
     let bytes = fs::read(file)?;
-    let restored = backup::read(&&bytes[..], Checksum::Required)?;
+    let restored = backup::read(&&bytes[..], Checksum::Required, UsersPolicy::RefuseEnabled)?;
     assert_eq!((restored.left_out, restored.detached), (Vec::new(), 0));
     Ok(restored.store)
 }

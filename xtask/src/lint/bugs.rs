@@ -1,11 +1,19 @@
 //! Checks that the planted bugs of `tests/planted` still fit the sources: every edit finds its text exactly once, no
-//! two edits overlap, and every bug's name is unique.
+//! two edits overlap, every bug's name is unique, and the libraries compile with all of them.
 
 use super::Report;
 use crate::planted;
 use std::path::Path;
 
 pub(super) fn planted(root: &Path) -> Report {
+    let mut report = fit(root);
+    if report.faults.is_empty() {
+        report.check(planted::compile(root));
+    }
+    report
+}
+
+fn fit(root: &Path) -> Report {
     planted::check(root).unwrap_or_else(|error| vec![error]).into_iter().collect()
 }
 
@@ -24,7 +32,7 @@ mod tests {
                 .with("tests/planted/wal/a.toml", LIST)
                 .with("crates/wal/src/lib.rs", source)
         };
-        assert_eq!(planted(workspace("if a < b {}").root()).faults, Vec::<String>::new());
-        assert_eq!(planted(workspace("if a <= b {}").root()).faults.len(), 1);
+        assert_eq!(fit(workspace("if a < b {}").root()).faults, Vec::<String>::new());
+        assert_eq!(fit(workspace("if a <= b {}").root()).faults.len(), 1);
     }
 }

@@ -12,7 +12,7 @@ const REFUSED: [(&str, &str); 3] = [
 
 /// What a line of a page belongs to.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Block {
+pub(crate) enum Block {
     Prose,
     Rust,
     Shell,
@@ -20,7 +20,7 @@ pub(super) enum Block {
 }
 
 /// The lines with their numbers. An opening fence belongs to its block, and a closing one to the prose.
-pub(super) fn lines(text: &str) -> impl Iterator<Item = (usize, Block, &str)> {
+pub(crate) fn lines(text: &str) -> impl Iterator<Item = (usize, Block, &str)> {
     let mut block = Block::Prose;
     text.lines().map(str::trim).zip(1..).map(move |(line, number)| {
         if let Some(info) = line.strip_prefix("```") {

@@ -12,10 +12,11 @@ mod imports;
 mod links;
 mod log_imports;
 mod log_targets;
-mod markdown;
+pub(crate) mod markdown;
 mod published;
 mod purity;
 mod seams;
+mod settings;
 mod size;
 mod source;
 mod tidy;
@@ -68,7 +69,6 @@ const CHECKS: &[Check] = &[
     ("paths", tidy::paths),
     ("files", tidy::files),
     ("profiles", tidy::profiles),
-    ("planted", bugs::planted),
     ("contracts", contracts::contracts),
     ("links", links::links),
     ("purity", purity::purity),
@@ -77,9 +77,11 @@ const CHECKS: &[Check] = &[
     ("log-targets", log_targets::log_targets),
     ("published", published::published),
     ("seams", seams::seams),
+    ("settings", settings::settings),
     ("boundaries", boundaries::boundaries),
     ("tiers", tiers::tiers),
     ("deny", deny::deny),
+    ("planted", bugs::planted), // last, since it waits for clippy's lock
 ];
 
 /// Runs all checks, or those named in `args`, and fails if any of them found a fault.

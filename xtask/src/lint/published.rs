@@ -98,6 +98,7 @@ mod tests {
                    impl A {\n/// O6\npub fn f() {}\n/// O99\npub(crate) fn g() {} }\n\
                    /// O99\n#[doc(hidden)] pub struct C;\n/// O99\nenum D {\n/// O99\nD }\n// O99\n";
         let private = "//! O99\npub trait T {\n/// W7\nfn f(); }";
+
         let planted = Fixture::empty("published")
             .with("README.md", "")
             .with("docs/guide/service.md", "")
@@ -109,6 +110,7 @@ mod tests {
                 "See M9.\n[O99](https://example.com), `T1`, CRC32, P256, K8s\n",
             );
         let faults = published(planted.root()).faults;
+
         assert_eq!(faults[0], "crates/a/README.md:1: say the rule in place of M9");
         let numbers: Vec<_> = faults.iter().filter_map(|fault| fault.rsplit(' ').next()).collect();
         assert_eq!(numbers, ["M9", "W7", "K8", "O1", "O2", "O3", "O4", "O5", "O6"]);

@@ -17,6 +17,11 @@ const EXCEPTIONS: &[(&str, Option<&str>)] = &[
     ("crates/kv/src/shared.rs", None),
     ("crates/kv/src/shared/hub.rs", None),
     ("crates/core/src/report/subscription.rs", None),
+    // Caches that readers fill. No outcome depends on them.
+    ("crates/auth/src/merged.rs", Some("std::sync::RwLock")),
+    ("crates/auth/src/merged.rs", Some("RwLock")),
+    ("crates/kv/src/store/judge.rs", Some("parking_lot::Mutex")),
+    ("crates/kv/src/store/judge.rs", Some("Mutex")),
     // The order in which watches are woken decides nothing.
     ("crates/kv/src/shared/hub/index.rs", None),
     // The id of a new data directory has to differ from that of every earlier one.

@@ -157,12 +157,7 @@ fn lines_with(file: &Path, text: &str, words: &[&str]) -> Vec<String> {
 
 fn each_source(root: &Path, look: impl Fn(&Path, &str) -> Vec<String>) -> Report {
     let is_rust = |file: &Path| file.extension().is_some_and(|ext| ext == "rs");
-    each_tracked(root, |file| is_rust(file) && !is_frozen(file), look)
-}
-
-/// Whether `file` belongs to a program that was written against a release, and so never changes.
-fn is_frozen(file: &Path) -> bool {
-    file.starts_with("tests/programs") && !file.starts_with("tests/programs/tests")
+    each_tracked(root, is_rust, look)
 }
 
 /// Runs `look` over the text of every tracked file that `wanted` picks. Binary files are skipped.
@@ -224,15 +219,6 @@ mod tests {
             width(planted.root()).faults,
             ["a.rs:2: over 120 columns", "a.rs:4: over 120 columns"]
         );
-    }
-
-    #[test]
-    fn a_frozen_program_is_let_be_and_its_test_is_not() {
-        let wide = "x".repeat(MAX_COLUMNS + 1);
-        let planted = Fixture::empty("frozen")
-            .with("tests/programs/smoke/main.rs", &wide)
-            .with("tests/programs/tests/a.rs", &wide);
-        assert_eq!(width(planted.root()).faults, ["tests/programs/tests/a.rs:1: over 120 columns"]);
     }
 
     #[test]

@@ -30,8 +30,7 @@ pub(super) fn files(root: &Path, bugs: &[&Bug]) -> Result<BTreeMap<PathBuf, Stri
         let text = match fs::read_to_string(root.join(&file)) {
             Ok(text) => text,
             Err(error) => {
-                let names: BTreeSet<&str> =
-                    edits.iter().map(|(bug, _)| bug.name.as_str()).collect();
+                let names: BTreeSet<_> = edits.iter().map(|(bug, _)| bug.place()).collect();
                 faults.push(format!("{}, edited by {names:?}: {error}", file.display()));
                 continue;
             }
@@ -54,6 +53,20 @@ pub(super) fn files(root: &Path, bugs: &[&Bug]) -> Result<BTreeMap<PathBuf, Stri
     }
 
     if faults.is_empty() { Ok(edited) } else { Err(faults) }
+}
+
+/// The bugs whose replacements may hold the line `number` of `text`, which is the edited `file`.
+pub(super) fn bugs_at<'a>(bugs: &'a [Bug], file: &Path, text: &str, number: usize) -> Vec<&'a Bug> {
+    let is_near = |bug: &Bug, edit: &Edit| {
+        let switch = format!("{FUNCTION}({:?})", bug.name);
+        let reach = edit.replace.lines().count().saturating_sub(1);
+        (1_usize..)
+            .zip(text.lines())
+            .any(|(at, line)| at.abs_diff(number) <= reach && line.contains(&switch))
+    };
+    let is_there =
+        |bug: &&Bug| bug.edits.iter().any(|edit| edit.file == file && is_near(bug, edit));
+    bugs.iter().filter(is_there).collect()
 }
 
 fn function() -> String {
@@ -97,7 +110,7 @@ fn apply_edits(text: &str, edits: &[(&Bug, &Edit)]) -> Result<String, Vec<String
                 } else {
                     format!("is there {count} times")
                 };
-                faults.push(format!("{}: its text {times}: {:?}", bug.name, edit.find));
+                faults.push(format!("{}: its text {times}: {:?}", bug.place(), edit.find));
             }
         }
     }
@@ -204,7 +217,10 @@ mod tests {
         let faults = edit("a a", &[("x", "a", "b"), ("y", "c", "b")]).expect_err("two faults");
         assert_eq!(
             faults,
-            ["x: its text is there 2 times: \"a\"", "y: its text is not there: \"c\""]
+            [
+                "x in wal/a.toml: its text is there 2 times: \"a\"",
+                "y in wal/a.toml: its text is not there: \"c\""
+            ]
         );
         let crossing =
             edit("a b c", &[("x", "a b", "d"), ("y", "b c", "d")]).expect_err("crossing");

@@ -18,7 +18,9 @@ const SHIPPED_LIMIT: Duration = Duration::from_secs(60);
 /// One bug, and the tests that must catch it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Bug {
-    /// The directory of its list: the crate whose tests `build` means, unless that names a package.
+    /// Its list, below the root of the workspace.
+    pub(crate) list: PathBuf,
+    /// The directory of its list: the crate that its first edit patches, and whose tests `build` means by default.
     pub(crate) crate_name: String,
     pub(crate) name: String,
     /// The numbers of the contracts that the bug breaks, a colon, and the rule.
@@ -31,6 +33,11 @@ pub(crate) struct Bug {
 }
 
 impl Bug {
+    /// Its list and its name, for messages.
+    pub(crate) fn place(&self) -> String {
+        format!("{} in {}", self.name, self.list.display())
+    }
+
     pub(crate) fn is_called(&self, name: &str) -> bool {
         self.name == name || self.crate_name == name
     }
@@ -122,13 +129,11 @@ struct Shipped {
 pub(crate) fn read(root: &Path) -> Result<Vec<Bug>, String> {
     let mut bugs = Vec::new();
     for directory in sorted(&root.join(LISTS))?.iter().filter(|path| path.is_dir()) {
-        let crate_name = directory.file_name().unwrap_or_default().to_string_lossy();
         for file in sorted(directory)? {
             let text = fs::read_to_string(&file);
             let text = text.map_err(|error| format!("{}: {error}", file.display()))?;
-            let found =
-                parse(&crate_name, &text).map_err(|why| format!("{}: {why}", file.display()))?;
-            bugs.extend(found);
+            let list = file.strip_prefix(root).unwrap_or(&file);
+            bugs.extend(parse(list, &text).map_err(|why| format!("{}: {why}", list.display()))?);
         }
     }
     Ok(bugs)
@@ -142,14 +147,16 @@ fn sorted(directory: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(paths)
 }
 
-/// Reads one list of the crate in `crates/<of>`.
-fn parse(crate_name: &str, text: &str) -> Result<Vec<Bug>, String> {
-    let list: List = toml::from_str(text).map_err(|error| error.to_string())?;
-    list.bug.into_iter().map(|listed| listed.checked(crate_name)).collect()
+/// Reads the `text` of the file `list`.
+fn parse(list: impl AsRef<Path>, text: &str) -> Result<Vec<Bug>, String> {
+    let List { bug } = toml::from_str(text).map_err(|error| error.to_string())?;
+    bug.into_iter().map(|listed| listed.checked(list.as_ref())).collect()
 }
 
 impl Listed {
-    fn checked(self, crate_name: &str) -> Result<Bug, String> {
+    fn checked(self, list: &Path) -> Result<Bug, String> {
+        let directory = list.parent().and_then(Path::file_name);
+        let crate_name = &*directory.unwrap_or_default().to_string_lossy();
         let Self { name, why, file, find, replace, edit, build, test, says, shipped } = self;
         let edits = match (file, find, replace) {
             (Some(file), Some(find), Some(replace)) if edit.is_empty() => {
@@ -183,7 +190,15 @@ impl Listed {
             }
         }
 
-        Ok(Bug { crate_name: crate_name.to_owned(), name, why, edits, catches, shipped: number })
+        Ok(Bug {
+            list: list.into(),
+            crate_name: crate_name.to_owned(),
+            name,
+            why,
+            edits,
+            catches,
+            shipped: number,
+        })
     }
 }
 
@@ -233,6 +248,18 @@ pub(crate) fn duplicate_names(bugs: &[Bug]) -> Vec<String> {
         .collect()
 }
 
+/// A fault for each bug whose list is under another crate than the one that it patches first.
+pub(crate) fn misfiled(bugs: &[Bug]) -> Vec<String> {
+    let mut faults = Vec::new();
+    for bug in bugs {
+        let patched = bug.edits[0].file.iter().nth(1).unwrap_or_default();
+        if *patched != *bug.crate_name {
+            faults.push(format!("{}: move it to {LISTS}/{}", bug.place(), patched.display()));
+        }
+    }
+    faults
+}
+
 /// A bug for the tests of this module and its neighbours.
 #[cfg(test)]
 pub(crate) fn sample(crate_name: &str, name: &str) -> Bug {
@@ -240,7 +267,7 @@ pub(crate) fn sample(crate_name: &str, name: &str) -> Bug {
         "[[bug]]\nname = '{name}'\nwhy = 'W1'\nfile = 'crates/{crate_name}/src/a.rs'\nfind = 'x < 5'\n\
          replace = 'true'\nbuild = '--test log'\ntest = 'crash::keeps'\nsays = 'LOST'\n"
     );
-    parse(crate_name, &list).expect("a list").remove(0)
+    parse(format!("{crate_name}/a.toml"), &list).expect("a list").remove(0)
 }
 
 #[cfg(test)]
@@ -267,12 +294,12 @@ mod tests {
         let head = "[[bug]]\nname = 'a'\nwhy = 'b'\nbuild = '--lib'\ntest = 't'\nsays = 's'\n";
         let edit = "[[bug.edit]]\nfile = 'a.rs'\nfind = 'x'\nreplace = ''\n";
         assert_eq!(
-            parse("wal", &format!("{head}{edit}{edit}")).expect("two edits")[0].edits.len(),
+            parse("wal/a.toml", &format!("{head}{edit}{edit}")).expect("two edits")[0].edits.len(),
             2
         );
-        parse("wal", head).expect_err("no edit");
-        parse("wal", &format!("{head}file = 'a.rs'\n{edit}")).expect_err("half of another");
-        parse("wal", &format!("{head}color = 'red'\n{edit}")).expect_err("an unknown key");
+        parse("wal/a.toml", head).expect_err("no edit");
+        parse("wal/a.toml", &format!("{head}file = 'a.rs'\n{edit}")).expect_err("half of another");
+        parse("wal/a.toml", &format!("{head}color = 'red'\n{edit}")).expect_err("an unknown key");
     }
 
     #[test]
@@ -282,7 +309,7 @@ mod tests {
                 "[[bug]]\nname = 'a'\nwhy = 'b'\nfile = 'a.rs'\nfind = 'x'\nreplace = ''\nbuild = '--lib'\n\
                  test = 't'\nsays = 's'\n[bug.shipped]\nnumber = 3\n{shipped}"
             );
-            parse("wal", &list).map(|mut bugs| bugs.remove(0))
+            parse("wal/a.toml", &list).map(|mut bugs| bugs.remove(0))
         };
         let tests = |bug: Bug| {
             let catches = bug.catches.into_iter();
@@ -291,6 +318,7 @@ mod tests {
         let plain = bug("").expect("a number alone");
         assert_eq!(plain.shipped, Some(3));
         assert_eq!(tests(plain), [("t".to_owned(), 60)]);
+
         let other = bug("within = 5\nbuild = '--test sim'\ntest = 'u'\nsays = 'v'\n");
         let other = other.expect("another test");
         assert_eq!(tests(other.clone()), [("t".to_owned(), 300), ("u".to_owned(), 5)]);
@@ -303,5 +331,12 @@ mod tests {
     fn a_name_that_two_bugs_have_is_seen() {
         let bugs = [sample("wal", "a"), sample("core", "a"), sample("wal", "b")];
         assert_eq!(duplicate_names(&bugs), ["a: 2 bugs have this name"]);
+    }
+
+    #[test]
+    fn a_bug_under_another_crate_than_it_patches_is_seen() {
+        let misplaced = Bug { edits: sample("core", "b").edits, ..sample("wal", "b") };
+        let faults = misfiled(&[sample("wal", "a"), misplaced]);
+        assert_eq!(faults, ["b in wal/a.toml: move it to tests/planted/core"]);
     }
 }

@@ -6,16 +6,15 @@
 //! names the bug that is switched on while a test runs. Every test must pass without a bug. With its bug it must fail,
 //! and print the text that the list expects.
 
-mod copy;
 mod edit;
 mod list;
 mod shipped;
 mod trial;
 
-use crate::sh;
 use crate::steps::side_by_side;
-use std::collections::BTreeSet;
-use std::path::Path;
+use crate::{copy, sh};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 #[cfg(test)]
 pub(crate) use list::sample;
@@ -37,12 +36,45 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     };
     println!("planted: {} of {} bugs are to be tried", bugs.len(), all.len());
     // All edits are made, also those not selected, so that a run with another selection reuses the build.
-    let files = edit::files(&root, &all.iter().collect::<Vec<_>>());
-    let copy = sh::target_dir(&root).join("planted").join("workspace");
-    copy::write(&root, &copy, &files.map_err(|faults| faults.join("\n"))?)?;
+    let (copy, _) = write_copy(&root, &all)?;
     let trials = Trials::build(&root, &copy, &bugs)?;
     let outcomes = side_by_side(&bugs, |bug| trials.try_bug(bug));
     conclude(&bugs, outcomes)
+}
+
+/// Writes the copy of the workspace with all `bugs`. Returns its root, and its edited files.
+fn write_copy(root: &Path, bugs: &[Bug]) -> Result<(PathBuf, BTreeMap<PathBuf, String>), String> {
+    let edited = edit::files(root, &Vec::from_iter(bugs)).map_err(|faults| faults.join("\n"))?;
+    let copy = sh::target_dir(root).join("planted").join("workspace");
+    copy::write(&copy::working_tree(root)?, &copy, &edited)?;
+    Ok((copy, edited))
+}
+
+/// Checks that the libraries compile with all bugs. A fault names the bugs at each error.
+pub(crate) fn compile(root: &Path) -> Result<(), String> {
+    let bugs = list::read(root)?;
+    let (copy, edited) = write_copy(root, &bugs)?;
+
+    // With the examples, the features are those of the tests, so the dependencies are the ones that clippy has checked.
+    let mut cargo = trial::cargo(root, &copy);
+    cargo.args(["check", "--workspace", "--lib", "--examples", "--message-format=short"]);
+    let Err(output) = sh::capture(&mut cargo) else { return Ok(()) };
+
+    let errors = output.lines().filter(|line| line.contains(": error"));
+    let faults = Vec::from_iter(errors.map(|error| with_bugs(error, &bugs, &edited)));
+    Err(if faults.is_empty() { output } else { faults.join("\n") })
+}
+
+/// An `error` of the form `FILE:LINE:...`, after the bugs that may have caused it.
+fn with_bugs(error: &str, bugs: &[Bug], edited: &BTreeMap<PathBuf, String>) -> String {
+    let mut parts = error.split(':');
+    let file = Path::new(parts.next().unwrap_or_default());
+    let line = parts.next().and_then(|number| number.parse().ok());
+
+    let found =
+        edited.get(file).zip(line).map(|(text, line)| edit::bugs_at(bugs, file, text, line));
+    let places = Vec::from_iter(found.into_iter().flatten().map(Bug::place));
+    if places.is_empty() { error.to_owned() } else { format!("{}: {error}", places.join(" or ")) }
 }
 
 /// An error that names each bug which escaped.
@@ -60,11 +92,12 @@ fn conclude(bugs: &[Bug], outcomes: Vec<Result<(), String>>) -> Result<(), Strin
     Ok(())
 }
 
-/// The check behind `cargo xtask lint planted`: every edit finds its text exactly once, no two edits overlap, and
-/// `docs/guarantees.md` agrees with the lists.
+/// The checks of `cargo xtask lint planted` that need no compiler: every edit finds its text exactly once, no two
+/// edits overlap, and `docs/guarantees.md` agrees with the lists.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>, String> {
     let bugs = list::read(root)?;
     let mut faults = list::duplicate_names(&bugs);
+    faults.extend(list::misfiled(&bugs));
     let edited: Vec<&Bug> = bugs.iter().collect();
     faults.extend(edit::files(root, &edited).err().unwrap_or_default());
     faults.extend(shipped::check(root, &bugs));
@@ -104,5 +137,19 @@ mod tests {
         assert_eq!(selected(&["wal"]).as_deref(), Ok("ab"));
         assert_eq!(selected(&["b", "core"]).as_deref(), Ok("bc"));
         selected(&["d"]).expect_err("neither a crate nor a bug");
+    }
+
+    #[test]
+    fn an_error_of_the_compiler_names_the_bug_on_its_line_and_its_list() {
+        let bugs = [list::sample("wal", "a")];
+        let workspace = crate::fixture::Fixture::empty("planted-error")
+            .with("crates/wal/src/lib.rs", "")
+            .with("crates/wal/src/a.rs", "fn f() {\n    g(x < 5);\n}\n");
+        let edited = edit::files(workspace.root(), &[&bugs[0]]).expect("the edit fits");
+
+        let error =
+            |line| with_bugs(&format!("crates/wal/src/a.rs:{line}:7: error"), &bugs, &edited);
+        assert_eq!(error(2), "a in wal/a.toml: crates/wal/src/a.rs:2:7: error");
+        assert_eq!(error(3), "crates/wal/src/a.rs:3:7: error");
     }
 }

@@ -6,11 +6,22 @@ use crate::programs::{self, Kind, Program};
 use crate::{sh, steps};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::process::Command;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 /// The number of seeds for a test that searches random runs for a bug. The first failure or the time limit ends it.
 const SEEDS: &str = "1000000";
+
+/// Cargo for the `copy` of the workspace at `root`.
+pub(super) fn cargo(root: &Path, copy: &Path) -> Command {
+    let mut cargo = sh::cargo(copy);
+    cargo.env("CARGO_TARGET_DIR", sh::target_dir(root)).env(SWITCH, "");
+    // Any wrapper makes cargo give the workspace's own packages other file names than in a usual build. With the
+    // packages and features of `cargo xtask test`, both then share all that they depend on.
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", "env");
+    cargo
+}
 
 /// The built copy, in which bugs are tried.
 pub(super) struct Trials<'a> {
@@ -24,11 +35,7 @@ impl<'a> Trials<'a> {
     /// Builds the test binaries that are to catch `bugs`.
     pub(super) fn build(root: &Path, copy: &'a Path, bugs: &'a [Bug]) -> Result<Self, String> {
         let catches = || bugs.iter().flat_map(|bug| &bug.catches);
-        let mut cargo = sh::cargo(copy);
-        cargo.env("CARGO_TARGET_DIR", sh::target_dir(root)).env(SWITCH, "");
-        // Any wrapper makes cargo give the workspace's own packages other file names than in a usual build. With the
-        // packages and features of `cargo xtask test`, both then share all that they depend on.
-        cargo.env("RUSTC_WORKSPACE_WRAPPER", "env");
+        let mut cargo = cargo(root, copy);
         cargo.args(["test", "--no-run", "--workspace"]);
         for name in catches().map(|catch| &catch.target.test).collect::<BTreeSet<_>>() {
             cargo.arg(name.as_ref().map_or("--lib".to_owned(), |name| format!("--test={name}")));

@@ -103,11 +103,11 @@ mod tests {
 
     #[test]
     fn a_second_run_sees_a_broken_test_example_and_project() {
-        let sound = workspace();
-        dry_run(sound.root()).expect("nothing is broken yet");
+        let healthy = workspace();
+        dry_run(healthy.root()).expect("nothing is broken yet");
         let source = "pub const ANSWER: i32 = 1;\n\
                       #[cfg(test)]\nconst _: &str = include_str!(\"../../../outside.txt\");\n";
-        let broken = sound.with("outside.txt", "").with("crates/a/src/lib.rs", source);
+        let broken = healthy.with("outside.txt", "").with("crates/a/src/lib.rs", source);
         let error = dry_run(broken.root()).expect_err("three steps fail");
         for step in ["oarlock-a: tests compile", "oarlock-a, exits", "user, user: zero"] {
             assert!(error.contains(step), "{step} is missing in: {error}");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use oarlock_core::bootstrap::{Recovered, stored_rescues};
 use oarlock_logstore::LogState;
-use oarlock_wal::vfs::{Access, Vfs};
+use oarlock_wal::{Vfs, vfs::Access};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +40,8 @@ fn parent(path: &Path) -> &Path {
 pub(crate) struct Owner {
     pub(crate) cluster: u64,
     pub(crate) member: u64,
-    pub(crate) birth: u64,
+    #[serde(rename = "birth")]
+    pub(crate) directory_id: u64,
     /// The number of its rescues, which may have kept the cluster's id.
     pub(crate) rescues: u64,
 }
@@ -161,7 +162,7 @@ impl Markers {
 
     /// Forbids repairs until the next boot. Call it before a rescue: the old majority would confirm the old owner, and
     /// the repair would undo the rescue.
-    pub fn suspend_repairs(&self) -> Result<(), FileError> {
+    pub(crate) fn suspend_repairs(&self) -> Result<(), FileError> {
         self.overwrite_owners(Owner::default())?;
         self.end_repair()
     }
@@ -252,7 +253,7 @@ impl Owner {
         Self {
             cluster: recovered.cluster.id(),
             member: recovered.id,
-            birth: recovered.birth,
+            directory_id: recovered.directory_id,
             rescues: recovered.rescue_epoch,
         }
     }
@@ -276,19 +277,22 @@ mod tests {
             .begin_repair(Confirmation { cluster: 1, epoch: 0, history: None })
             .expect("writable");
         assert_eq!(content("repairing"), r#"{"cluster":1,"epoch":0}"#);
+
         let released = markers.confirmation().expect("readable").expect("written");
         markers.begin_repair(Confirmation { history: Some(5), ..released }).expect("writable");
         assert_eq!(content("repairing"), r#"{"cluster":1,"epoch":0,"history":5}"#);
+
         markers.mark_rescue().expect("writable");
         assert_eq!(content("rescued"), "");
         markers.set_former_urls(&["http://a:1".into()]).expect("writable");
         markers.mark_rescue().expect("writable");
         assert_eq!(content("rescued"), r#"["http://a:1"]"#);
+
         markers.record_restart(2).expect("writable");
         assert_eq!(content("restarted"), "2");
         let owner = r#"{"cluster":1,"member":2,"birth":3,"rescues":4}"#;
         fs::write(dir.join("owner"), owner).expect("writable");
-        let owner = Owner { cluster: 1, member: 2, birth: 3, rescues: 4 };
+        let owner = Owner { cluster: 1, member: 2, directory_id: 3, rescues: 4 };
         assert_eq!(markers.owner().expect("readable"), Some(owner));
     }
 }

@@ -8,7 +8,7 @@
 //! | `owner` | the member has run with self-repair | its ids, which a damaged log cannot tell |
 //! | `repairing` | a repair may have removed the member | the cluster that has confirmed the owner |
 //!
-//! While `rescued` exists, no further rescue takes place. `NodeSetup` creates it before its first question, and
+//! While `rescued` exists, no further rescue takes place. `NodeSetup` creates it before its first query, and
 //! the server writes its number of rescues there at a refusal. A normal start deletes it, and the server then writes
 //! `restarted`. A log that counts more rescues than that file was rescued since, perhaps by an earlier release.
 //!

@@ -48,7 +48,7 @@ pub struct DataDir {
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     pub(super) log: Log,
-    /// Whether the program has data of another kind, from which it founds the member.
+    /// Whether the program has data of another kind, from which it bootstraps the member.
     pub(super) has_import: bool,
     /// Whether the member has ended as the duplicate of a sole founder (M9).
     pub(super) is_duplicate: bool,
@@ -267,7 +267,7 @@ mod tests {
         let cluster = Cluster::from_initial("t", &[("a", ["http://a:1"])]).expect("a valid list");
         let voters = Vec::from_iter(cluster.members().map(|member| member.id));
         let mark = SnapshotMark { index: 1, term: 1, conf_state: (voters, vec![]).into() };
-        let head = SnapshotHead { mark, cluster, window: Window::new(), births: [].into() };
+        let head = SnapshotHead::new(mark, cluster, Window::new(), [].into());
         let files = SnapshotFiles::open(tmp.path().join("snap")).expect("it opens");
         let mut sink = files.create(head.id()).expect("there is room");
         head.write_to(&mut *sink).expect("there is room");

@@ -259,10 +259,15 @@ pub enum SetupError {
     #[non_exhaustive]
     NotRepaired {
         /// Why the data cannot be used.
-        damage: String,
+        #[source]
+        damage: Box<Self>,
         /// What forbids the repair.
-        reason: String,
+        reason: NoRepair,
     },
+    /// A rule forbids the repair. The start turns this into [`NotRepaired`](Self::NotRepaired), so no call returns it.
+    #[doc(hidden)]
+    #[error("{0}")]
+    RepairForbidden(String),
     /// The cluster's members are not those of the server's `--initial-cluster`. `NodeSetup` never returns this.
     #[doc(hidden)]
     #[error(transparent)]
@@ -331,6 +336,19 @@ pub enum SetupError {
         /// The URLs of the other cluster's members.
         urls: Vec<String>,
     },
+    /// The member has always been a cluster of one, and a peer of its list has another history. `NodeSetup` never
+    /// returns this.
+    #[error(
+        "this member has always run alone, and does not serve beside the other cluster at {peers}, which its list \
+         names. To keep this member's data, stop the members at {peers}, and start this one again; then add them to \
+         it, and start them with empty directories",
+        peers = urls.join(", ")
+    )]
+    #[non_exhaustive]
+    AloneBesideOther {
+        /// The URLs of the peers that have another history.
+        urls: Vec<String>,
+    },
     /// The order to rescue may be left over from an earlier rescue, and the member may be a copy. So it is neither
     /// rescued nor restarted. `NodeSetup` never returns this.
     #[error(
@@ -345,6 +363,17 @@ pub enum SetupError {
         /// The member's URLs in its log.
         recorded: Vec<String>,
     },
+    /// A name cannot be resolved, so the member does not know whether its cluster lists it. `NodeSetup` never returns
+    /// this.
+    #[error(
+        "the host of {url} cannot be resolved, and without its address this member cannot compare its list with the \
+         members of the cluster"
+    )]
+    #[non_exhaustive]
+    Unresolved {
+        /// The URL with that name.
+        url: String,
+    },
     /// The peers' cluster spells the list in this way. The start then asks again, so no call returns this.
     #[doc(hidden)]
     #[error("the cluster spells the URLs of the listed members in another way")]
@@ -352,6 +381,18 @@ pub enum SetupError {
 }
 
 oarlock_logstore::debug_as_message!(SetupError);
+
+/// Why a member with unusable data does not repair itself. The message follows the word "because".
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NoRepair {
+    /// A repair could lose data, for this reason.
+    #[error("{0}")]
+    Forbidden(String),
+    /// A step of the repair has failed.
+    #[error("of this error: {0}")]
+    Failed(#[source] Box<SetupError>),
+}
 
 #[doc(hidden)]
 impl From<markers::FileError> for SetupError {
@@ -379,7 +420,9 @@ impl SetupError {
             Self::Boot { source, .. } => return source.remedy(),
             Self::Unwelcome(reason) => reason.remedy(),
             Self::InUse { .. } | Self::RestoredBesideOther { .. } => Remedy::Replace,
-            Self::Superseded { .. } | Self::NotRepaired { .. } => Remedy::SaveAndReplace,
+            Self::Superseded { .. } | Self::NotRepaired { .. } | Self::AloneBesideOther { .. } => {
+                Remedy::SaveAndReplace
+            }
             Self::OtherMembers(JoinError::AlreadyStarted { .. }) => Remedy::PutBack,
             Self::NotInvited { .. } | Self::OtherMembers(_) => Remedy::Join,
             Self::Level { .. } | Self::Start(StartError::Level { .. }) => Remedy::Upgrade,
@@ -402,8 +445,7 @@ impl SetupError {
 }
 
 /// What the operator does about a log that cannot be opened. `None` if the data is not at fault.
-#[must_use]
-pub const fn remedy_for_store(error: &WalStoreError) -> Option<Remedy> {
+const fn remedy_for_store(error: &WalStoreError) -> Option<Remedy> {
     match error {
         WalStoreError::Log(WalError::Corrupt { .. })
         | WalStoreError::Snapshots(FileError::Corrupt { .. })
@@ -422,7 +464,7 @@ fn advice(objection: &Unwelcome) -> String {
         | Unwelcome::OtherHistory { .. }
         | Unwelcome::NotJoined { .. }
         | Unwelcome::PeerHasData { .. }
-        | Unwelcome::Verdict { .. } => String::new(),
+        | Unwelcome::DirectoryVerdict { .. } => String::new(),
         _ => format!("; {}", objection.remedy()),
     }
 }

@@ -1,20 +1,24 @@
-//! The questions that an [`Admission`] decides: may a member found its cluster, and does its directory belong to the
+//! The checks that an [`Admission`] decides: may a member found its cluster, and does its directory belong to the
 //! cluster of its list (M13, M15)?
+
+use std::time::Duration;
 
 use oarlock_core::SnapshotView;
 use oarlock_core::bootstrap::{
-    Admission, Answer, Boot, Place, Recovered, Unwelcome, check_welcome, has_run,
+    Admission, Answer, Boot, MemberIdentity, Recovered, Unwelcome, check_membership, has_run,
 };
-use oarlock_membership::Cluster;
+use oarlock_membership::{Cluster, quorum};
 use oarlock_transport::Identity;
 
 use super::log_end::LogEnd;
 use super::peers::{LONG_TIMEOUT, StartingMember};
-use super::waits::Applicant;
-use super::{Disk, SetupError};
+use super::waits::{self, Applicant};
+use super::{Disk, SetupError, Watcher};
 use crate::founding;
 use crate::rounds::{Evidence, Next, Peer};
 use crate::survey::DEFAULT_TIMEOUT;
+
+const STOPPED: &str = "the program has stopped the start";
 
 impl StartingMember<'_> {
     /// This member's id, and the listed founders at level 0.0.
@@ -29,30 +33,39 @@ impl StartingMember<'_> {
 
     /// Waits until no peer objects to a new cluster, which begins empty or with `backup`. If other founders have begun,
     /// it takes their levels (L11). Also returns the id of the cluster that the peers were asked about.
-    pub(super) async fn found(
+    pub(super) async fn bootstrap(
         &self,
         backup: Option<&mut dyn SnapshotView>,
         disk: &Disk,
     ) -> Result<(Boot, Option<u64>), SetupError> {
         let (id, founders) = self.founders()?;
-        let cluster = founders.clone().founded_at(self.intent.founding_levels);
+        let cluster = founders.clone().bootstrapped_at(self.intent.bootstrap_levels);
         let mut may_warn = backup.is_some();
+        let awaits_all = self.intent.awaits_all_founders && backup.is_none();
         let mut admission = match backup {
             Some(backup) => {
                 Admission::restore(id, &cluster, backup).map_err(|error| disk.not_booted(error))?
             }
             None => {
                 let levels = self.intent.adoptable_levels.iter();
-                let adoptable = levels.map(|levels| founders.clone().founded_at(*levels));
-                Admission::found(id, &cluster).or_any_of(adoptable)
+                let adoptable = levels.map(|levels| founders.clone().bootstrapped_at(*levels));
+                Admission::bootstrap(id, &cluster).or_any_of(adoptable)
             }
         };
 
         let delay = self.intent.founding_delay;
         let mut rounds = self.rounds(DEFAULT_TIMEOUT).surveying(&admission, delay);
-        rounds.is_blank = |peer| LogEnd::told_by(peer).is_some_and(|end| end.has_just_founded());
+        rounds.is_blank =
+            |peer| LogEnd::told_by(peer).is_some_and(|end| end.has_just_bootstrapped());
 
+        let mut last_absence = Duration::ZERO;
         let decide = async |mut evidence: Evidence, _: &mut _| {
+            if self.watcher.is_some_and(Watcher::is_stopped) {
+                return Err(SetupError::NoCluster {
+                    silent: Vec::new(),
+                    reasons: vec![STOPPED.into()],
+                });
+            }
             self.check_applications(&mut evidence.peers).await?;
             if may_warn && let Some((_, ours)) = admission.planned() {
                 let theirs = evidence.peers.iter().filter_map(|peer| match &peer.answer {
@@ -62,10 +75,15 @@ impl StartingMember<'_> {
                 may_warn = !founding::warn_of_other_backup(id, ours, theirs);
             }
 
-            match founding::decide(&mut admission, &evidence, delay, SetupError::Unwelcome) {
-                Ok(Next::Done(())) if self.awaits_replay(&evidence) => Ok(Next::Listen),
-                decision => decision,
+            let next = founding::decide(&mut admission, &evidence, delay, SetupError::Unwelcome)?;
+            if !matches!(next, Next::Done(())) {
+                return Ok(next);
             }
+            if awaits_all && let Some(wait) = self.await_founders(id, &founders, &evidence) {
+                last_absence = evidence.listened;
+                return Ok(wait);
+            }
+            Ok(if self.awaits_replay(&evidence, last_absence) { Next::Listen } else { next })
         };
         rounds.run(decide).await?;
 
@@ -74,22 +92,75 @@ impl StartingMember<'_> {
             return Err(SetupError::Level { needed, reads: self.intent.reads });
         }
         let admitted = admission.planned().map(|(_, planned)| planned.id());
-        Ok((Boot::New { id, cluster: founders.founded_at(needed) }, admitted))
+        Ok((Boot::New { id, cluster: founders.bootstrapped_at(needed) }, admitted))
+    }
+
+    /// The wait of the founder `id` for those that have not shown that they lack data (M24). A late founder needs no
+    /// more than a running majority, which would remember it.
+    fn await_founders(
+        &self,
+        id: u64,
+        founders: &Cluster,
+        evidence: &Evidence,
+    ) -> Option<Next<(), SetupError>> {
+        let levels = self.intent.adoptable_levels.iter().chain([&self.intent.bootstrap_levels]);
+        let ours: Vec<_> =
+            levels.map(|levels| founders.clone().bootstrapped_at(*levels).id()).collect();
+
+        let mut running = 0;
+        let mut silent = Vec::new();
+        let mut reasons = Vec::new();
+        for founder in founders.members().filter(|founder| founder.id != id) {
+            let name = format!("{} at {}", founder.name, founder.peer_urls.join(","));
+            let peers = || evidence.peers.iter().filter(|peer| peer.is_at(&founder.peer_urls));
+            match evidence.answer_at(&founder.peer_urls) {
+                Answer::Member(_) => running += 1,
+                Answer::Planned(theirs) if ours.contains(&theirs.id()) => {}
+                Answer::Planned(_) => reasons.push(format!("{name} {}", waits::OTHER_PLAN)),
+                _ if peers().any(Peer::waits_to_join) => {}
+                _ if evidence.clusters().any(|known| known.is_removed(founder.id)) => {}
+                _ => silent.push(match peers().find_map(|peer| peer.answer.as_ref().err()) {
+                    Some(error) => format!("{name} ({error})"),
+                    None => name,
+                }),
+            }
+        }
+
+        if quorum::is_majority(running, founders.members().len()) {
+            return None;
+        }
+        if !reasons.is_empty() {
+            let text = format!("waiting to bootstrap a cluster: {}", reasons.join("; "));
+            return Some(Next::Wait(text, SetupError::NoCluster { silent: Vec::new(), reasons }));
+        }
+        if silent.is_empty() {
+            return None;
+        }
+
+        if let Some(watcher) = self.watcher {
+            watcher.awaits_founders();
+        }
+        Some(Next::WaitWithoutEnd(format!(
+            "waiting to bootstrap a cluster, because there is no answer from {}: {}",
+            silent.join(" and "),
+            waits::SILENT_FOUNDERS
+        )))
     }
 
     /// Asks the listed members until one admits this one, or all are fellow founders and [`founding`] has no objection.
-    pub(super) async fn join_or_found(&self) -> Result<Boot, SetupError> {
+    pub(super) async fn join_or_bootstrap(&self) -> Result<Boot, SetupError> {
         let (id, founders) = self.founders()?;
-        let cluster = founders.founded_at(self.intent.founding_levels);
+        let cluster = founders.bootstrapped_at(self.intent.bootstrap_levels);
         let refusal = |objection| match objection {
             Unwelcome::AlreadyBootstrapped { .. } => SetupError::InUse { url: self.intent.url() },
             other => SetupError::Unwelcome(other),
         };
 
+        let mut last_absence = Duration::ZERO;
         let decide = async |mut evidence: Evidence, _: &mut _| {
             self.check_applications(&mut evidence.peers).await?;
-            // A silent peer may be the only one with data.
-            if !evidence.peers.iter().all(|peer| is_fellow(peer, id, &cluster)) {
+            if !self.has_enough_fellows(id, &cluster, &evidence) {
+                last_absence = evidence.listened;
                 let join = async |url: &str, _: &Evidence| {
                     self.request_join(url, self.intent.replaces).await
                 };
@@ -98,13 +169,14 @@ impl StartingMember<'_> {
 
             // The wait for the last founder has left time for dials, even without a delay.
             founding::check_diallers(id, &cluster, &evidence).map_err(refusal)?;
-            let admission = &mut Admission::found(id, &cluster);
+            let admission = &mut Admission::bootstrap(id, &cluster);
             let delay = self.intent.founding_delay;
             Ok(match founding::decide(admission, &evidence, delay, refusal)? {
-                Next::Done(()) if self.awaits_replay(&evidence) => Next::Listen,
+                Next::Done(()) if self.awaits_replay(&evidence, last_absence) => Next::Listen,
                 Next::Done(()) => Next::Done(Boot::New { id, cluster: cluster.clone() }),
                 Next::Listen => Next::Listen,
                 Next::Wait(reason, error) => Next::Wait(reason, error),
+                Next::WaitWithoutEnd(reason) => Next::WaitWithoutEnd(reason),
             })
         };
 
@@ -114,13 +186,27 @@ impl StartingMember<'_> {
         rounds.run(decide).await
     }
 
+    /// Whether the founder `id` may bootstrap the `planned` cluster. A silent peer may be the only one with data.
+    fn has_enough_fellows(&self, id: u64, planned: &Cluster, evidence: &Evidence) -> bool {
+        let (fellows, others): (Vec<_>, Vec<_>) =
+            evidence.peers.iter().partition(|peer| is_fellow(peer, id, planned));
+        if self.intent.awaits_all_founders {
+            return others.is_empty();
+        }
+
+        let has_majority = quorum::has_majority(planned.voters(), |founder| {
+            founder.id == id || fellows.iter().any(|peer| peer.is_at(&founder.peer_urls))
+        });
+        has_majority && others.iter().all(|peer| peer.answer.is_err())
+    }
+
     /// Whether a peer may have yet to apply the entries that show an earlier run of this founder. The wait is bounded,
-    /// because a peer under load may always have entries to apply.
-    fn awaits_replay(&self, evidence: &Evidence) -> bool {
+    /// because a peer under load may always have entries to apply. It counts from the `last_absence` of a founder.
+    fn awaits_replay(&self, evidence: &Evidence, last_absence: Duration) -> bool {
         let mut ends = evidence.peers.iter().filter_map(LogEnd::told_by);
         !self.intent.founding_delay.is_zero()
-            && evidence.listened < self.asker.patience()
-            && ends.any(|end| end.replays && !end.has_just_founded())
+            && evidence.listened < last_absence.saturating_add(self.asker.silence_timeout())
+            && ends.any(|end| end.replays && !end.has_just_bootstrapped())
     }
 
     /// Asks the listed members once about a restarted one. Returns whether its URL is free of other members.
@@ -131,8 +217,10 @@ impl StartingMember<'_> {
             let mut admission = Admission::rejoin(recovered, urls, others);
             admission.decide(&answers).map_err(SetupError::Unwelcome)?;
             let reports: Vec<_> = evidence.clusters().cloned().map(Some).collect();
-            let checked =
-                check_welcome(Place::new(recovered.cluster.id(), recovered.id, urls), &reports);
+            let checked = check_membership(
+                MemberIdentity::new(recovered.cluster.id(), recovered.id, urls),
+                &reports,
+            );
             Ok(Next::Done(!matches!(checked, Err(Unwelcome::NotItsPlace { .. }))))
         };
         self.rounds(DEFAULT_TIMEOUT).run(decide).await

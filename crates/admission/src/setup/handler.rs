@@ -46,6 +46,9 @@ pub trait AdmittingNode {
 /// Says why no member may be added or replaced by its own request at present.
 type Veto = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
+/// Says whether these URLs count as invited, or why that is not known at present.
+type Invites = Arc<dyn Fn(&[String]) -> Result<bool, String> + Send + Sync>;
+
 /// Which joiners a member admits without an invitation.
 #[derive(Clone, Default)]
 pub struct JoinRules {
@@ -53,6 +56,8 @@ pub struct JoinRules {
     pub is_open: bool,
     /// The URLs that count as invited.
     pub listed: Vec<String>,
+    /// Asked about URLs that are not `listed`, if the answer matters.
+    pub invites: Option<Invites>,
     /// Whether a joiner may replace the member at its URL.
     pub replaces: bool,
     /// Whether this member repairs damaged data. Its node then ends when it finds that it has lost entries.
@@ -61,6 +66,15 @@ pub struct JoinRules {
     pub has_tls: bool,
     /// Asked after a read index, before each change of the members.
     pub veto: Option<Veto>,
+}
+
+impl JoinRules {
+    fn lists(&self, urls: &[String]) -> Result<bool, String> {
+        if urls.iter().all(|url| self.listed.iter().any(|listed| same_url(listed, url))) {
+            return Ok(true);
+        }
+        self.invites.as_ref().map_or(Ok(false), |invites| invites(urls))
+    }
 }
 
 impl fmt::Debug for JoinRules {
@@ -77,7 +91,7 @@ pub struct JoinHandler {
     answer_timeout: Duration,
     cluster_id: u64,
     id: u64,
-    birth: u64,
+    directory_id: u64,
     log: Arc<dyn LogReader>,
     is_replacing: AtomicBool,
 }
@@ -103,7 +117,7 @@ impl JoinHandler {
             answer_timeout: intent.answer_timeout,
             cluster_id: recovered.cluster.id(),
             id: recovered.id,
-            birth: recovered.birth,
+            directory_id: recovered.directory_id,
             log,
             is_replacing: AtomicBool::new(false),
         }
@@ -147,7 +161,7 @@ impl JoinHandler {
         let applied = status.as_ref().map_or(0, |status| status.applied);
 
         let mut end = LogEnd::of(self.cluster_id, self.id, &*self.log, applied)?;
-        end.birth = Some(self.birth);
+        end.directory_id = Some(self.directory_id);
         end.replays = status.as_ref().is_none_or(|status| applied < status.commit);
         let quarantine = status.and_then(|status| status.quarantined);
         end.out = quarantine.map(|quarantine| Exclusion::of(quarantine.verdict));
@@ -236,8 +250,9 @@ impl Call<'_> {
         let needed = node.status()?.levels.in_log;
         let reads = Levels::new(request.reads.0, request.reads.1);
         let urls = [std::slice::from_ref(&request.url), &request.other_urls].concat();
-        let JoinRules { is_open, listed, replaces, has_tls, .. } = &self.handler.rules;
-        let is_listed = urls.iter().all(|url| listed.iter().any(|listed| same_url(listed, url)));
+        let JoinRules { is_open, replaces, has_tls, .. } = &self.handler.rules;
+        let asks_for_change = has_run.is_none_or(|has_run| has_run && request.replace);
+        let is_listed = asks_for_change && self.handler.rules.lists(&urls)?;
         let is_trusted = *is_open && *has_tls;
         let is_entitled = is_listed || is_trusted;
         let may_replace = *replaces && request.replace && is_entitled;

@@ -26,13 +26,17 @@ pub struct Intent {
     /// The token of a new cluster.
     pub token: String,
     /// The levels at which a new cluster begins.
-    pub founding_levels: Levels,
+    pub bootstrap_levels: Levels,
     /// The levels, ascending, that a founder takes instead if other founders have begun at them.
     pub adoptable_levels: Vec<Levels>,
     /// The highest levels that the program reads, and may use.
     pub reads: Levels,
     /// The program's application, if it has a name.
     pub application: Option<Application>,
+    /// The term in which a founder begins that is restored from a backup.
+    pub restored_term: u64,
+    /// Whether an empty cluster is bootstrapped only when all its founders answer. A silent one may have the data.
+    pub awaits_all_founders: bool,
     /// Whether a member without data replaces the one that has run at its URL.
     pub replaces: bool,
     /// Whether a member with unusable data has itself replaced.
@@ -43,9 +47,9 @@ pub struct Intent {
     pub recheck: Recheck,
     /// How a forgotten order is kept from rescuing a member again.
     pub rescue_guard: RescueGuard,
-    /// How long the member listens before it founds a cluster, or is rescued.
+    /// How long the member listens before it bootstraps a cluster, or is rescued.
     pub founding_delay: Duration,
-    /// How long it waits for the others; `None` for the default of each question. The join of
+    /// How long it waits for the others; `None` for the default of each check. The join of
     /// [`Goal::JoinAsListed`] takes at most its default.
     pub timeout: Option<Duration>,
     /// How long one member may take to answer; see [`answer_timeout`].
@@ -57,16 +61,16 @@ pub struct Intent {
 pub enum Goal {
     /// Asks the listed members for admission, and waits while they cannot decide.
     Enter {
-        /// Whether it founds the cluster if all of them are fellow founders.
+        /// Whether it bootstraps the cluster if all of them are fellow founders.
         may_found: bool,
     },
-    /// Founds the cluster, unless a peer objects.
+    /// Bootstraps the cluster, unless a peer objects.
     Found,
     /// Asks any of the listed members for admission.
     Join,
     /// Joins as etcd does: the cluster must have exactly the listed members, and is not asked to change.
     JoinAsListed,
-    /// Founds a cluster from the program's backup.
+    /// Bootstraps a cluster from the program's backup.
     Restore,
     /// Goes on as the only member.
     Rescue(Rescue),
@@ -77,8 +81,6 @@ pub enum Goal {
 pub struct Rescue {
     /// The options of the forced standalone restart.
     pub options: Standalone,
-    /// The applied index of a state machine that keeps its own data.
-    pub applied: Option<u64>,
     /// Whether the other members are asked first.
     pub asks: bool,
 }
@@ -88,8 +90,8 @@ pub struct Rescue {
 pub enum Recheck {
     /// No member asks.
     Never,
-    /// A member asks if it has always been alone.
-    SoleFounder,
+    /// A member asks if it has never had a peer, and was not rescued. Any peer of another history refuses it.
+    AlwaysAlone,
     /// Every member asks.
     Always,
 }
@@ -124,10 +126,12 @@ impl Intent {
             urls: vec![url.to_owned()],
             members: members.iter().map(|url| (url.clone(), vec![url.clone()])).collect(),
             token: "oarlock".into(),
-            founding_levels: Levels::ZERO,
+            bootstrap_levels: Levels::ZERO,
             adoptable_levels: Vec::new(),
             reads,
             application: None,
+            restored_term: 1,
+            awaits_all_founders: goal.may_join(),
             replaces: false,
             repairs: false,
             creates_log_first: true,
@@ -151,6 +155,11 @@ impl Intent {
         self.urls.first().cloned().unwrap_or_default()
     }
 
+    /// Whether the program is the server, whose flags the advice may name. Only that gives its members names.
+    pub(super) fn is_server(&self) -> bool {
+        self.name != self.url()
+    }
+
     pub(super) fn is_own(&self, url: &str) -> bool {
         self.urls.iter().any(|own| same_url(own, url))
     }
@@ -164,7 +173,7 @@ impl Intent {
         cluster.members().any(|member| self.is_at(member))
     }
 
-    /// Adds other members' URLs to those that are `known`. The limit lets questions end, whatever the answers name.
+    /// Adds other members' URLs to those that are `known`. The limit lets checks end, whatever the answers name.
     pub(super) fn learn<'a>(
         &self,
         known: &mut Vec<String>,

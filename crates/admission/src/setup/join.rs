@@ -1,4 +1,4 @@
-//! A joiner's side of a join: a query with JSON in question and answer, followed by the query for the members.
+//! A joiner's side of a join: a query with JSON in request and answer, followed by the query for the members.
 
 use std::fmt::Display;
 use std::ops::Not;
@@ -98,7 +98,9 @@ impl StartingMember<'_> {
             let error = SetupError::NoCluster { silent: Vec::new(), reasons: vec![reason.clone()] };
             return Ok(Next::Wait(format!("waiting, because {reason}"), error));
         }
-        self.check_spelling(&evidence)?;
+        if let Some(wait) = self.check_spelling(&evidence)? {
+            return Ok(wait);
+        }
 
         let only_joins = applicant == Applicant::Joiner
             && matches!(self.intent.goal, Goal::Join | Goal::JoinAsListed);
@@ -190,7 +192,7 @@ impl StartingMember<'_> {
     }
 
     /// Whether the cluster expects a member at this URL that is not among the `earlier` members, and of which a leader
-    /// confirms that it has never run. The only error is another spelling of the list.
+    /// confirms that it has never run. The only errors are about the spelling of the list.
     pub(super) async fn is_expected(&self, earlier: Option<&Cluster>) -> Result<bool, SetupError> {
         let ask = async |url: &str, evidence: &Evidence| {
             let (id, cluster) = match self.join_at(url, evidence, false).await {
@@ -205,7 +207,7 @@ impl StartingMember<'_> {
         };
         let rounds = self.rounds(DEFAULT_TIMEOUT);
         match self.until_granted(rounds, Applicant::Joiner, ask).await {
-            Err(error @ SetupError::Respelled(_)) => Err(error),
+            Err(error @ (SetupError::Respelled(_) | SetupError::Unresolved { .. })) => Err(error),
             answer => Ok(answer.unwrap_or(false)),
         }
     }
@@ -314,7 +316,7 @@ impl StartingMember<'_> {
         match cluster.member_by_peer_url(&url) {
             None => Err(SetupError::NotInvited { url }),
             Some(own) if own.is_started() => Err(SetupError::InUse { url }), // one member, one directory (M1)
-            Some(own) if cluster.birth(own.id).is_some() => {
+            Some(own) if cluster.directory_id(own.id).is_some() => {
                 Err(not_admitted(member, &"it has not applied its log yet"))
             }
             Some(own) => Ok(Boot::Join { id: own.id, cluster }),
@@ -355,6 +357,7 @@ mod tests {
             json(&JoinRequest { replace: true, ..request }),
             r#"{"url":"http://a:1","reads":[4,2],"replace":true}"#
         );
+
         for (answer, text) in [
             (JoinAnswer::Listed, r#""listed""#),
             (JoinAnswer::NotInvited, r#""not_invited""#),

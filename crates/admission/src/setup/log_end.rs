@@ -3,7 +3,7 @@
 use std::ops::Not;
 use std::sync::Arc;
 
-use oarlock_core::bootstrap::Verdict;
+use oarlock_core::bootstrap::DirectoryVerdict;
 use oarlock_logstore::LogReader;
 use serde::{Deserialize, Serialize};
 
@@ -44,8 +44,8 @@ pub(super) struct LogEnd {
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(super) lacks: bool,
     /// The id of its data directory, if it runs a node or was just restored.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) birth: Option<u64>,
+    #[serde(rename = "birth", default, skip_serializing_if = "Option::is_none")]
+    pub(super) directory_id: Option<u64>,
     /// Whether the member knows later entries to be committed, and has yet to apply them.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(super) replays: bool,
@@ -73,9 +73,9 @@ pub(super) enum Exclusion {
 
 impl Exclusion {
     /// The exclusion of a member in quarantine. Only a member that has lost entries can be there without a verdict.
-    pub(super) const fn of(verdict: Option<Verdict>) -> Self {
+    pub(super) const fn of(verdict: Option<DirectoryVerdict>) -> Self {
         match verdict {
-            Some(Verdict::Diverged { .. }) => Self::Diverged,
+            Some(DirectoryVerdict::Diverged { .. }) => Self::Diverged,
             _ => Self::Behind,
         }
     }
@@ -128,8 +128,8 @@ impl LogEnd {
 
     /// Whether a node runs on a log with only the entries that several founders begin with. Those have term 1, which
     /// has no leader. A restored log ends at index 1.
-    pub(super) const fn has_just_founded(&self) -> bool {
-        self.birth.is_some() && self.term == 1 && self.index > 1
+    pub(super) const fn has_just_bootstrapped(&self) -> bool {
+        self.directory_id.is_some() && self.term == 1 && self.index > 1
     }
 
     /// Whether both logs end at the same entry, and have committed the same one last.
@@ -166,8 +166,8 @@ mod tests {
         };
         let own = log(2, b'a');
         let committed = EntryId::at(&own, 1).expect("readable");
-        let question = json(&AskerLog { committed, proposal: EntryId::proposal_after(&own, 1) });
-        let contradicts = |log: &MemStore| LogEnd::default().answer(&question, log, 2).contradicts;
+        let request = json(&AskerLog { committed, proposal: EntryId::proposal_after(&own, 1) });
+        let contradicts = |log: &MemStore| LogEnd::default().answer(&request, log, 2).contradicts;
         assert!(contradicts(&log(2, b'b')));
         assert!(!contradicts(&own));
         assert!(!contradicts(&log(3, b'b')), "a later leader has replaced the entry");

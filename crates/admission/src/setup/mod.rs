@@ -2,7 +2,7 @@
 //!
 //! A program states its [`Intent`]. A [`Start`] inspects the directory, lets the pure function in `plan.rs` choose the
 //! next step, and carries that out, until the member can run or is refused. The [`JoinHandler`] of a running member
-//! answers its questions. The server, `NodeSetup` and the simulation of mistakes all run this code.
+//! answers its checks. The server, `NodeSetup` and the simulation of mistakes all run this code.
 
 pub use oarlock_core::driver::handshake::supported_levels;
 
@@ -16,14 +16,15 @@ mod plan;
 pub use plan::DataFault;
 
 mod program;
-pub use program::{Cause, Damage, Program, Refused, Started};
+pub use program::{Cause, Damage, Program, Refused, Started, Watcher};
 
 mod sequence;
 pub use sequence::Start;
 
 mod error;
-pub use error::{SetupError, remedy_for_store};
+pub use error::{NoRepair, SetupError};
 
+mod alone;
 mod found;
 mod join;
 mod log_end;

@@ -10,17 +10,17 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::spelling::Respell;
-use super::{Application, Intent, SetupError};
+use super::{Application, Intent, SetupError, Watcher};
 use crate::ask::{Asker, Reply};
 use crate::network::PeerPort;
 use crate::rounds::{Peer, Rounds};
 
 pub(super) const QUERY_APPLICATION: &str = "oarlock.application";
 
-/// The default timeout of the questions for which several members have to start.
+/// The default timeout of the checks for which several members have to start.
 pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A member that does not run yet. Its methods are the questions of a start.
+/// A member that does not run yet. Its methods are the checks of a start.
 pub(super) struct StartingMember<'a> {
     pub(super) intent: Intent,
     pub(super) asker: Asker<'a>,
@@ -29,6 +29,9 @@ pub(super) struct StartingMember<'a> {
     pub(super) is_replacement: Cell<bool>,
     /// How the program compares URLs by address, if it does.
     pub(super) respell: Option<Respell>,
+    /// When the first of the lookups began that have failed in a row.
+    pub(super) lookup_fails_since: Cell<Option<Duration>>,
+    pub(super) watcher: Option<&'a dyn Watcher>,
 }
 
 impl Asker<'_> {
@@ -43,7 +46,7 @@ impl Asker<'_> {
 }
 
 impl StartingMember<'_> {
-    /// Rounds of questions to the listed members, which take `default` unless the program has set a timeout.
+    /// Rounds of checks to the listed members, which take `default` unless the program has set a timeout.
     pub(super) fn rounds(&self, default: Duration) -> Rounds<'_> {
         let mut rounds = Rounds::new(self.asker, self.port, self.intent.timeout.unwrap_or(default));
         rounds.urls = self.intent.others();

@@ -5,7 +5,7 @@
 //! [`Boot`]. The code that reads and writes the log for it is in `oarlock-core`:
 //!
 //! * for [`start_node`], `found` and `join` in [`bootstrap/start.rs`][start], or
-//!   [`found_from_backup`](oarlock_core::bootstrap::found_from_backup);
+//!   [`bootstrap_from_backup`](oarlock_core::bootstrap::bootstrap_from_backup);
 //! * for [`restart_node`], `restart` in [`bootstrap/start.rs`][start];
 //! * for [`restart_as_standalone_node`], `rescue` in [`bootstrap/standalone.rs`][standalone].
 //!
@@ -30,10 +30,10 @@ use crate::markers::Confirmation;
 pub(super) enum Step {
     /// Opens the log, if there is one.
     OpenLog,
-    /// Makes all checks that need no peer. It precedes every question that can change the cluster (M23).
+    /// Makes all checks that need no peer. It precedes every check that can change the cluster (M23).
     CheckLocally,
-    /// Asks the peers, again and again if necessary, until their answers decide the question or its time has passed.
-    Ask(Question),
+    /// Asks the peers, again and again if necessary, until their answers decide the check or its time has passed.
+    Ask(StartCheck),
     /// Changes a marker file.
     Mark(Marker),
     /// Moves all data of a member that was replaced. The start then begins anew.
@@ -53,19 +53,21 @@ pub(super) enum Step {
 
 /// What a starting member asks its peers.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Question {
+pub(super) enum StartCheck {
     /// May this member found the cluster (M13)?
-    Found,
+    Bootstrap,
     /// Does any member admit this one (M10)?
     Join,
     /// Does a member admit this one, or are all its fellow founders (M15)?
-    JoinOrFound,
+    JoinOrBootstrap,
     /// Could another history serve beside this restored member, or beside the result of its rescue (M3)?
     Restored { is_rescue: bool },
     /// Does the cluster expect a member at this URL that has never run (M15)?
     ExpectsNewMember,
     /// Does the directory belong to the cluster of the listed members (M13)?
     Belongs,
+    /// Does no listed peer have another history than this member, which has always been alone (M25)?
+    IsOnlyHistory,
     /// Is the majority lost, and is this the survivor to rescue (M18)?
     NeedsRescue,
     /// Does a URL that the log records lead to this process, so that it is not a copy (M18)?
@@ -135,7 +137,7 @@ pub(super) struct Progress {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Booted {
     pub(super) is_first_start: bool,
-    pub(super) is_sole_founder: bool,
+    pub(super) has_run_alone: bool,
 }
 
 /// The next step of a start.
@@ -171,17 +173,19 @@ pub(super) fn next(intent: &Intent, directory: &Directory, progress: &Progress) 
         (Log::Lost | Log::Missing, _) if directory.has_import => Step::CreateLog,
         (Log::Empty, _) if directory.has_import => Step::Import,
         (_, Goal::Rescue(_)) => Step::Refuse(Obstacle::NothingToRescue),
-        (log, Goal::Found | Goal::Restore) => start_node(Question::Found, intent, log, progress),
+        (log, Goal::Found | Goal::Restore) => {
+            start_node(StartCheck::Bootstrap, intent, log, progress)
+        }
         // The data that was set aside proves that the cluster exists.
         (log, Goal::Enter { may_found: true }) if !progress.is_repaired => {
-            start_node(Question::JoinOrFound, intent, log, progress)
+            start_node(StartCheck::JoinOrBootstrap, intent, log, progress)
         }
-        (log, _) => start_node(Question::Join, intent, log, progress),
+        (log, _) => start_node(StartCheck::Join, intent, log, progress),
     }
 }
 
-/// A member without data founds a cluster or joins one, as the answers to `question` allow.
-fn start_node(question: Question, intent: &Intent, log: Log, progress: &Progress) -> Step {
+/// A member without data bootstraps a cluster or joins one, as the answers to `check` allow.
+fn start_node(check: StartCheck, intent: &Intent, log: Log, progress: &Progress) -> Step {
     if log == Log::Missing && intent.creates_log_first {
         return Step::CreateLog;
     }
@@ -192,7 +196,7 @@ fn start_node(question: Question, intent: &Intent, log: Log, progress: &Progress
     // The snapshots show that a member has run here, so only a newly added member may take their place (M15).
     if log == Log::Lost {
         match progress.expects_new_member {
-            None if intent.goal.may_join() => return Step::Ask(Question::ExpectsNewMember),
+            None if intent.goal.may_join() => return Step::Ask(StartCheck::ExpectsNewMember),
             Some(true) => return Step::SetSnapshotsAside,
             _ if intent.creates_log_first || intent.repairs => return Step::CreateLog,
             _ => {} // the peers' refusal says more than the lost log
@@ -200,7 +204,7 @@ fn start_node(question: Question, intent: &Intent, log: Log, progress: &Progress
     }
 
     match &progress.admitted {
-        None => Step::Ask(question),
+        None => Step::Ask(check),
         Some(_) if log != Log::Empty => Step::CreateLog,
         Some(how) => Step::Boot(how.clone()),
     }
@@ -209,7 +213,7 @@ fn start_node(question: Question, intent: &Intent, log: Log, progress: &Progress
 /// A member with data continues from its log, whatever the program says about a new cluster. It needs no peer.
 fn restart_node(directory: &Directory) -> Step {
     if directory.is_newly_restored {
-        return Step::Ask(Question::Restored { is_rescue: false });
+        return Step::Ask(StartCheck::Restored { is_rescue: false });
     }
     Step::Boot(Box::new(Boot::Restart))
 }
@@ -223,7 +227,7 @@ fn restart_as_standalone_node(
 ) -> Step {
     if guard == RescueGuard::Ignore && directory.follows_rescue {
         if directory.may_be_rescued_copy {
-            return Step::Ask(Question::IsOriginal);
+            return Step::Ask(StartCheck::IsOriginal);
         }
         return restart_node(directory);
     }
@@ -238,10 +242,10 @@ fn restart_as_standalone_node(
     }
 
     if directory.is_newly_restored && rescue.asks {
-        return Step::Ask(Question::Restored { is_rescue: true });
+        return Step::Ask(StartCheck::Restored { is_rescue: true });
     }
     let former_urls = match &progress.rescue_need {
-        None if rescue.asks => return Step::Ask(Question::NeedsRescue),
+        None if rescue.asks => return Step::Ask(StartCheck::NeedsRescue),
         Some(RescueNeed::Restart) => return restart_node(directory),
         Some(RescueNeed::Alone) if guard == RescueGuard::AwaitMajority => {
             return restart_node(directory);
@@ -253,10 +257,7 @@ fn restart_as_standalone_node(
     if !matches!(progress.marked, Some(Marker::RescueBegins(_))) {
         return Step::Mark(Marker::RescueBegins(former_urls));
     }
-    Step::Boot(Box::new(match rescue.applied {
-        Some(applied) => Boot::StandaloneWithData { rescue: rescue.options, applied },
-        None => Boot::Standalone(rescue.options),
-    }))
+    Step::Boot(Box::new(Boot::Standalone(rescue.options)))
 }
 
 /// A member with unusable data has itself replaced, and only then sets that data aside (M22).
@@ -271,14 +272,14 @@ fn repair(intent: &Intent, directory: &Directory, progress: &Progress) -> Step {
         return Step::Refuse(Obstacle::Alone);
     }
 
-    let Some(confirmed) = progress.confirmed else { return Step::Ask(Question::ConfirmOwner) };
+    let Some(confirmed) = progress.confirmed else { return Step::Ask(StartCheck::ConfirmOwner) };
     // The marker lets a member go on after its own request has removed it. A member that others have removed gets no
     // such right, and needs the marker only for the move.
     let needs_marker = progress.is_replaced || !confirmed.has_successor;
     if needs_marker && progress.marked.is_none() {
         return Step::Mark(Marker::RepairBegins(confirmed.by));
     }
-    if progress.is_replaced { Step::SetAside } else { Step::Ask(Question::Replace) }
+    if progress.is_replaced { Step::SetAside } else { Step::Ask(StartCheck::Replace) }
 }
 
 /// Every kind of start ends here.
@@ -287,13 +288,15 @@ fn after_boot(intent: &Intent, booted: Booted, progress: &Progress) -> Step {
         return Step::Mark(Marker::Booted);
     }
 
-    let rechecks = match intent.recheck {
-        Recheck::Never => false,
-        Recheck::SoleFounder => booted.is_sole_founder,
-        Recheck::Always => true,
-    };
-    if rechecks && !booted.is_first_start && !progress.belongs {
-        return Step::Ask(Question::Belongs);
+    if booted.is_first_start || progress.belongs {
+        return Step::Run;
     }
-    Step::Run
+    let may_list_others = intent.members.is_empty() || !intent.others().is_empty();
+    match intent.recheck {
+        Recheck::Always => Step::Ask(StartCheck::Belongs),
+        Recheck::AlwaysAlone if booted.has_run_alone && may_list_others => {
+            Step::Ask(StartCheck::IsOnlyHistory)
+        }
+        Recheck::AlwaysAlone | Recheck::Never => Step::Run,
+    }
 }

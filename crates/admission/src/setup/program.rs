@@ -1,11 +1,12 @@
 //! What a start needs from the program around it, and what it returns.
 
 use oarlock_core::SnapshotView;
-use oarlock_core::bootstrap::{BootError, Recovered, Remedy, Unwelcome, inspect};
+use oarlock_core::bootstrap::{BootError, Recovered, Remedy, Standalone, Unwelcome, inspect};
+use oarlock_core::driver::replay::ReplayError;
 use oarlock_logstore::WalStore;
 use oarlock_membership::Member;
 
-use super::{DataFault, Disk, MemberList, SetupError};
+use super::{DataFault, Disk, MemberList, NoRepair, SetupError};
 
 /// The parts of a start's steps that differ between programs. The start decides when each is called.
 #[expect(clippy::missing_errors_doc, reason = "the error of any method ends the start")]
@@ -36,7 +37,7 @@ pub trait Program {
         Ok(false)
     }
 
-    /// Founds the member in an empty log, from that data.
+    /// Bootstraps the member in an empty log, from that data.
     fn import(&mut self, _log: &mut WalStore) -> Result<(), Self::Error> {
         Ok(())
     }
@@ -50,10 +51,28 @@ pub trait Program {
     /// The order to rescue follows another one, so the member is not rescued.
     fn rescue_is_repeated(&mut self) {}
 
+    /// Carries out the rescue, if the program has to change its state with it. `None` leaves that to the start.
+    fn rescue(
+        &mut self,
+        _log: &mut WalStore,
+        _options: Standalone,
+    ) -> Result<Option<Recovered>, ReplayError> {
+        Ok(None)
+    }
+
     /// The state with which a new cluster begins, if it is restored.
     fn backup(&mut self) -> Option<&mut dyn SnapshotView> {
         None
     }
+}
+
+/// Follows a founder's wait for the others, which has no end of its own.
+pub trait Watcher {
+    /// Only silent founders hold the member up. This is called in each round.
+    fn awaits_founders(&self);
+
+    /// Whether the program has given the start up.
+    fn is_stopped(&self) -> bool;
 }
 
 /// A member whose node may start.
@@ -103,14 +122,14 @@ pub struct Refused<E> {
     /// The error.
     pub cause: Cause<E>,
     /// Why the member does not repair itself, if `cause` is damage and the program asks for repairs.
-    pub not_repaired: Option<String>,
+    pub not_repaired: Option<NoRepair>,
 }
 
 impl From<Refused<Self>> for SetupError {
     fn from(refused: Refused<Self>) -> Self {
         let (Cause::Setup(error) | Cause::Program(error)) = refused.cause;
         match refused.not_repaired {
-            Some(reason) => Self::NotRepaired { damage: error.to_string(), reason },
+            Some(reason) => Self::NotRepaired { damage: Box::new(error), reason },
             None => error,
         }
     }

@@ -1,4 +1,4 @@
-//! The questions of a member that has itself replaced, because it cannot use its data (M22).
+//! The checks of a member that has itself replaced, because it cannot use its data (M22).
 //!
 //! A peer must confirm the cluster id, the member id and the data directory id for the member at this URL, and must
 //! know of the member's own rescues. A repair that was interrupted goes on only with a peer of the history that has
@@ -153,7 +153,7 @@ impl StartingMember<'_> {
         let mut rounds = self.rounds(LONG_TIMEOUT);
         if is_removed {
             // Most removals are intended, and their members have to end soon.
-            rounds.timeout = rounds.timeout.min(self.asker.patience());
+            rounds.timeout = rounds.timeout.min(self.asker.silence_timeout());
         }
         let Owner { cluster, member, .. } = claim.owner;
         let log_end = claim.log_end.clone().unwrap_or_else(|| LogEnd::of_damaged(cluster, member));
@@ -169,7 +169,9 @@ impl StartingMember<'_> {
             request(url).await.map(|()| confirmed)
         };
         match self.until_granted(rounds, Applicant::Damaged, ask).await {
-            Err(SetupError::InUse { .. }) => Err(refusal(&claim.damage, cause.get())),
+            Err(SetupError::InUse { .. }) => {
+                Err(SetupError::RepairForbidden(cause.get().to_owned()))
+            }
             result => result,
         }
     }
@@ -184,14 +186,14 @@ impl StartingMember<'_> {
         let confirmation = self.match_claim(claim, url, theirs)?;
         let Some(committed) = claim.committed else { return Ok(confirmation) };
         if !self.holds(url, committed).await? {
-            return Err(refusal(&claim.damage, HAS_ONLY_COPY));
+            return Err(SetupError::RepairForbidden(HAS_ONLY_COPY.to_owned()));
         }
 
         // Other data at the same index and term shows that a majority on older copies has led that term again.
         if let Some(proposal) = claim.proposal {
             let holds_position = self.holds(url, EntryId { crc: None, ..proposal }).await?;
             if holds_position && !self.holds(url, proposal).await? {
-                return Err(refusal(&claim.damage, HAS_ONLY_COPY));
+                return Err(SetupError::RepairForbidden(HAS_ONLY_COPY.to_owned()));
             }
         }
 
@@ -239,7 +241,7 @@ impl Claim {
         let Some(owner) = markers.owner()? else {
             let reason = "nothing shows whose the data is: it has not run with self-repair, not since its \
                           rescue, or is mixed";
-            return Err(refusal(damage, reason));
+            return Err(SetupError::RepairForbidden(reason.to_owned()));
         };
 
         let log = match disk.log.clone().open_read_only() {
@@ -267,7 +269,7 @@ impl Claim {
     fn fit(&self, theirs: &Cluster, url: &str) -> ClaimMatch {
         let owner = self.owner;
         let listed = theirs.member_by_peer_url(url).filter(|listed| listed.id == owner.member);
-        match (self.confirmed, listed, theirs.birth(owner.member)) {
+        match (self.confirmed, listed, theirs.directory_id(owner.member)) {
             _ if theirs.id() != owner.cluster => ClaimMatch::No,
             // The peer replays its log, or is one of those that the rescue has left out.
             _ if theirs.epoch() < owner.rescues => ClaimMatch::NotYet,
@@ -276,7 +278,9 @@ impl Claim {
             }
             // The peer has yet to apply the removal, which a repair must not undo.
             (None, ..) if self.fault == DataFault::Removed => ClaimMatch::NotYet,
-            (_, Some(_), Some(birth)) => ClaimMatch::yes_if(birth == owner.birth),
+            (_, Some(_), Some(directory_id)) => {
+                ClaimMatch::yes_if(directory_id == owner.directory_id)
+            }
             (Some(then), ..) if theirs.epoch() > then.epoch => ClaimMatch::No,
             // A peer that has never heard of the owner may run on a copy from before its addition.
             (Some(_), None, _) if !theirs.is_removed(owner.member) => ClaimMatch::NotYet,
@@ -343,10 +347,6 @@ fn log_end_responder(log: &WalView, owner: Owner) -> Option<Responder> {
     Some(end.responder(log.reader(), commit))
 }
 
-fn refusal(damage: &str, reason: &str) -> SetupError {
-    SetupError::NotRepaired { damage: damage.to_owned(), reason: reason.to_owned() }
-}
-
 #[cfg(test)]
 mod tests {
     use oarlock_logstore::{LogBatch, MemStore, raft::eraftpb::Entry};
@@ -376,10 +376,10 @@ mod tests {
         let founders = [("a", [URL]), ("b", ["http://b:1"])];
         let cluster = Cluster::from_initial("token", &founders).expect("valid founders");
         let [a, b] = ["a", "b"].map(|name| cluster.member_by_name(name).expect("listed").id);
-        let known = cluster.clone().with_births([(a, 7), (b, 8)].into());
+        let known = cluster.clone().with_directory_ids([(a, 7), (b, 8)].into());
         let mut removed = known.clone();
         removed.apply(&Change::Remove(a)).expect("a member");
-        let own = Owner { cluster: cluster.id(), member: a, birth: 7, rescues: 0 };
+        let own = Owner { cluster: cluster.id(), member: a, directory_id: 7, rescues: 0 };
         let confirmed = Some(Confirmation { cluster: cluster.id(), epoch: 0, history: Some(5) });
         assert_eq!(claim(own).fit(&known, URL), ClaimMatch::Yes);
 
@@ -417,8 +417,8 @@ mod tests {
 
         for (owner, theirs, what) in [
             (own, &removed, "removed, or left out"),
-            (Owner { birth: 9, ..own }, &known, "another history"),
-            (Owner { member: b, birth: 8, ..own }, &known, "another member"),
+            (Owner { directory_id: 9, ..own }, &known, "another history"),
+            (Owner { member: b, directory_id: 8, ..own }, &known, "another member"),
             (Owner { cluster: 1, ..own }, &known, "another cluster"),
         ] {
             assert_eq!(claim(owner).fit(theirs, URL), ClaimMatch::No, "M22: {what}");
@@ -440,6 +440,7 @@ mod tests {
         let own = EntryId::at(&log, 2).expect("readable");
         assert_eq!(json(&own), r#"{"index":2,"term":2,"crc":1007455905}"#);
         assert_eq!(own.is_in(&log), Some(true));
+
         for other in [
             EntryId { index: 3, ..own },
             EntryId { term: 1, ..own },

@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_core::StartError;
-use oarlock_core::bootstrap::{Answer, RunningMember, Unwelcome, Verdict, inspect, stored_verdict};
+use oarlock_core::bootstrap::{
+    Answer, DirectoryVerdict, RunningMember, Unwelcome, inspect, stored_verdict,
+};
 use oarlock_core::driver::replay::ReplayError;
 use oarlock_core::util::ids::random_id;
 use oarlock_logstore::{LogReader, LogStore, WalStore};
@@ -60,7 +62,7 @@ pub(super) struct Survivor {
     last: Members,
     running: RunningMember,
     /// The ids of the members' data directories.
-    births: BTreeMap<u64, u64>,
+    directory_ids: BTreeMap<u64, u64>,
     summary: LogSummary,
     log: Arc<dyn LogReader>,
     commit: u64,
@@ -104,17 +106,20 @@ impl Survivor {
             committed,
             last,
             running: RunningMember::booted(&recovered),
-            births: recovered.known_births(),
+            directory_ids: recovered.known_directory_ids(),
             summary: recovered.log_summary(),
             log,
             commit,
-            has_lost_entries: matches!(verdict, Some(Verdict::LostEntries { .. })),
+            has_lost_entries: matches!(verdict, Some(DirectoryVerdict::LostEntries { .. })),
         })
     }
 
     /// Whether a peer was wiped, and has bootstrapped again. Without a leader, its list of members does not show that.
     fn knows_other_directory(&self, end: &LogEnd) -> bool {
-        self.births.get(&end.member).zip(end.birth).is_some_and(|(was, is)| *was != is)
+        self.directory_ids
+            .get(&end.member)
+            .zip(end.directory_id)
+            .is_some_and(|(was, is)| *was != is)
     }
 
     /// Whether a peer that answers for another cluster shows that no rescue from this history has led there. It may be
@@ -123,11 +128,11 @@ impl Survivor {
         let Some(theirs) = theirs else { return end.out.is_some() };
         let checked = self.running.check(&[(end.member, theirs.clone())].into());
         // After its replay, a rescued member reports a later epoch. An earlier release tells neither of these.
-        let has_replayed = end.birth.is_some() && !end.replays;
+        let has_replayed = end.directory_id.is_some() && !end.replays;
         let is_conclusive = self.last.cluster.history().is_some() || has_replayed;
         is_conclusive
             && theirs.epoch() <= self.last.cluster.epoch()
-            && !matches!(checked, Err(Unwelcome::Verdict { .. }))
+            && !matches!(checked, Err(Unwelcome::DirectoryVerdict { .. }))
     }
 
     /// Whether this log and that of a peer may each hold acknowledged writes that the other lacks.
@@ -264,9 +269,9 @@ impl StartingMember<'_> {
         // Survivors that are all told to rescue have to find each other.
         let mut rounds = self.rounds(LONG_TIMEOUT);
         let proposal = own.end.proposal;
-        let question = own.end.committed.map(|committed| AskerLog { committed, proposal });
+        let request = own.end.committed.map(|committed| AskerLog { committed, proposal });
         rounds.identity = Some(Identity::new(own.end.member, own.end.cluster));
-        rounds.log = Some((json(&question), own.end.responder(Arc::clone(&own.log), own.commit)));
+        rounds.log = Some((json(&request), own.end.responder(Arc::clone(&own.log), own.commit)));
         self.intent.learn(&mut rounds.urls, own.committed.urls().chain(own.last.urls()));
 
         let time = if is_repeated { rounds.timeout } else { self.intent.founding_delay };
@@ -315,7 +320,7 @@ impl StartingMember<'_> {
         }
 
         let diallers = &evidence.diallers;
-        self.intent.learn(urls, survivors.hear(&diallers.fellows).into_iter());
+        self.intent.learn(urls, survivors.handle_diallers(&diallers.fellows).into_iter());
         survivors.compare(own, &diallers.summaries);
 
         let listed = survivors.lists.values().flat_map(Cluster::members);
@@ -530,7 +535,7 @@ impl Survivors {
     }
 
     /// Takes note of the diallers that have not answered, and returns their URLs. This log may be too old to have them.
-    fn hear<'a>(&mut self, diallers: &'a BTreeMap<u64, Vec<String>>) -> Vec<&'a String> {
+    fn handle_diallers<'a>(&mut self, diallers: &'a BTreeMap<u64, Vec<String>>) -> Vec<&'a String> {
         let mut to_ask = Vec::new();
         for (id, urls) in diallers {
             let is_known = urls
@@ -661,6 +666,7 @@ mod tests {
             summary.commit = 9;
             summary
         };
+
         let compare = |own: &Survivor| {
             let mut survivors = Survivors::default();
             for (url, id) in [(urls[1], b), (urls[2], c)] {
@@ -671,6 +677,7 @@ mod tests {
             survivors
         };
         assert!(compare(&own).fellows_agree(), "a gives either of them a majority");
+
         own.end.out = Some(Exclusion::Behind);
         assert_eq!(compare(&own).split.len(), 2, "M18: b and c count as a majority");
         own.summary = with_term_at(4);

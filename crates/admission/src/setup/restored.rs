@@ -21,7 +21,7 @@ impl StartingMember<'_> {
         log: &WalStore,
         is_rescue: bool,
     ) -> Result<(), SetupError> {
-        let ours = &own.cluster.clone().with_births([(own.id, own.birth)].into());
+        let ours = &own.cluster.clone().with_directory_ids([(own.id, own.directory_id)].into());
         let commit = own.hard_state.commit;
         let delay = self.intent.founding_delay;
         let mut rounds = self.rounds(LONG_TIMEOUT).planning(own.id, ours);
@@ -31,7 +31,8 @@ impl StartingMember<'_> {
 
         let nonce = Some(random_id());
         if let Some(mut end) = LogEnd::of(ours.id(), own.id, &*log.reader(), commit) {
-            end.birth = Some(own.birth); // or a survivor with the same cluster id would count it for its majority
+            // Without this id, a survivor with the same cluster id would count it for its majority.
+            end.directory_id = Some(own.directory_id);
             end.nonce = nonce; // the list may have this member's address under another name
             rounds.log = Some((Bytes::new(), end.responder(log.reader(), commit)));
         }
@@ -63,7 +64,7 @@ impl StartingMember<'_> {
 
             let mut ends = evidence.peers.iter().filter_map(LogEnd::told_by);
             let is_undecided = ends.any(|end| may_become_rival(&end, ours))
-                && evidence.listened < delay.saturating_add(self.asker.patience());
+                && evidence.listened < delay.saturating_add(self.asker.silence_timeout());
             let needs_delay = is_alone || is_list_longer;
             let is_in_delay = needs_delay && evidence.listened < delay;
             let has_new_urls = urls.len() > evidence.peers.len();

@@ -5,19 +5,20 @@ use std::fmt;
 
 use oarlock_core::StartError;
 use oarlock_core::bootstrap::{
-    Boot, BootError, Recovered, boot, found_as_admitted, inspect, newest_stored,
+    Boot, BootError, Recovered, boot, bootstrap_as_admitted, inspect, newest_stored,
 };
+use oarlock_core::driver::replay::ReplayError;
 use oarlock_logstore::{LogState, LogStore, WalStore};
 
 use super::directory::{Directory, Log};
 use super::peers::StartingMember;
-use super::plan::{self, Booted, Marker, Obstacle, Progress, Question, Step};
+use super::plan::{self, Booted, Marker, Obstacle, Progress, StartCheck, Step};
 use super::repair::{Claim, HAS_ONLY_COPY};
 use super::rescue::{RescueNeed, Survivor};
 use super::spelling::Respell;
 use super::{
-    Cause, Damage, DataFault, Disk, Goal, Intent, LOG_TARGET, MemberList, Program, Refused, Rescue,
-    RescueGuard, SetupError, Started,
+    Cause, Damage, DataFault, Disk, Goal, Intent, LOG_TARGET, MemberList, NoRepair, Program,
+    Refused, Rescue, RescueGuard, SetupError, Started, Watcher,
 };
 use crate::ask::Asker;
 use crate::log;
@@ -72,6 +73,8 @@ impl<'a, P: Program> Start<'a, P> {
                 port,
                 is_replacement: Cell::new(false),
                 respell: None,
+                lookup_fails_since: Cell::new(None),
+                watcher: None,
             },
             program,
             directory: disk.inspect(),
@@ -94,6 +97,13 @@ impl<'a, P: Program> Start<'a, P> {
     #[must_use]
     pub fn respelling(mut self, respell: Respell) -> Self {
         self.member.respell = Some(respell);
+        self
+    }
+
+    /// Lets the program follow and end a founder's wait for the others.
+    #[must_use]
+    pub fn watched_by(mut self, watcher: &'a dyn Watcher) -> Self {
+        self.member.watcher = Some(watcher);
         self
     }
 
@@ -139,7 +149,7 @@ impl<'a, P: Program> Start<'a, P> {
         let done = match step {
             Step::OpenLog => self.open_log(),
             Step::CheckLocally => self.check_locally(),
-            Step::Ask(question) => self.ask(question).await.map_err(Cause::Setup),
+            Step::Ask(check) => self.ask(check).await.map_err(Cause::Setup),
             Step::Mark(marker) => self.mark(marker).map_err(file_error),
             Step::SetAside => self.set_aside().map_err(file_error),
             Step::SetSnapshotsAside => self.set_snapshots_aside().map_err(file_error),
@@ -168,7 +178,7 @@ impl<'a, P: Program> Start<'a, P> {
         plan::next(&self.member.intent, &self.directory, &self.progress)
     }
 
-    /// The plan then chooses the interrupted question again. A repair begins anew with its confirmation.
+    /// The plan then chooses the interrupted check again. A repair begins anew with its confirmation.
     fn take_spelling(&mut self, members: MemberList) {
         log::info!(target: LOG_TARGET, "the cluster spells the listed members as {members:?}");
         self.member.intent.set_members(members);
@@ -253,7 +263,7 @@ impl<'a, P: Program> Start<'a, P> {
         }
         match self.member.intent.goal {
             Goal::Rescue(rescue) => self.check_survivor(rescue)?,
-            Goal::Restore => self.member.check_reads(self.member.intent.founding_levels)?,
+            Goal::Restore => self.member.check_reads(self.member.intent.bootstrap_levels)?,
             Goal::Enter { .. } | Goal::Join => self.check_joiner()?,
             _ if self.damage.is_some() => self.check_joiner()?,
             _ => {}
@@ -264,7 +274,7 @@ impl<'a, P: Program> Start<'a, P> {
 
     fn check_survivor(&mut self, rescue: Rescue) -> Result<(), SetupError> {
         let survivor = match Survivor::read(self.log.as_ref().expect(IN_ORDER), &self.disk) {
-            // Only the questions need the members, and the rescue may discard the entry that is at fault.
+            // Only the checks need the members, and the rescue may discard the entry that is at fault.
             Ok(_) | Err(SetupError::Replay { .. }) if !rescue.asks => return Ok(()),
             read => read?,
         };
@@ -289,40 +299,48 @@ impl<'a, P: Program> Start<'a, P> {
         }
     }
 
-    async fn ask(&mut self, question: Question) -> Result<(), SetupError> {
+    async fn ask(&mut self, check: StartCheck) -> Result<(), SetupError> {
         let Self { member, progress, disk, .. } = self;
-        match question {
-            Question::Found => {
-                let (how, cluster) = member.found(self.program.backup(), disk).await?;
+        match check {
+            StartCheck::Bootstrap => {
+                let (how, cluster) = member.bootstrap(self.program.backup(), disk).await?;
                 progress.admitted = Some(how.into());
                 self.admitted_cluster = cluster;
             }
-            Question::Join => progress.admitted = Some(member.join().await?.into()),
-            Question::JoinOrFound => progress.admitted = Some(member.join_or_found().await?.into()),
-            Question::Restored { is_rescue } => self.ask_as_restored(is_rescue).await?,
-            Question::ExpectsNewMember => {
+            StartCheck::Join => progress.admitted = Some(member.join().await?.into()),
+            StartCheck::JoinOrBootstrap => {
+                progress.admitted = Some(member.join_or_bootstrap().await?.into());
+            }
+            StartCheck::Restored { is_rescue } => self.ask_as_restored(is_rescue).await?,
+            StartCheck::ExpectsNewMember => {
                 let earlier = disk.members_in_snapshot();
                 progress.expects_new_member = Some(member.is_expected(earlier.as_ref()).await?);
             }
-            Question::Belongs => {
+            StartCheck::Belongs => {
                 let recovered = self.recovered.as_ref().expect(IN_ORDER);
                 self.may_be_misplaced = !member.check_belongs(recovered).await?;
                 progress.belongs = true;
             }
-            Question::NeedsRescue => self.ask_about_rescue().await?,
-            Question::IsOriginal => {
+            StartCheck::IsOnlyHistory => {
+                progress.belongs = true;
+                self.look_up_members();
+                let recovered = self.recovered.as_ref().expect(IN_ORDER);
+                self.member.check_alone(recovered, self.log.as_ref().expect(IN_ORDER)).await?;
+            }
+            StartCheck::NeedsRescue => self.ask_about_rescue().await?,
+            StartCheck::IsOriginal => {
                 // No refusal is recorded: it would let a forgotten order without checks rescue the member again.
                 member.check_original(&self.survivor.take().expect(IN_ORDER)).await?;
                 self.directory.may_be_rescued_copy = false;
                 self.program.rescue_is_repeated();
             }
-            Question::ConfirmOwner => {
+            StartCheck::ConfirmOwner => {
                 let damage = self.damage.as_ref().expect(IN_ORDER);
                 let claim = Claim::read(disk, damage.fault, &damage.text)?;
                 progress.confirmed = Some(member.confirm_owner(&claim).await?);
                 self.claim = Some(claim);
             }
-            Question::Replace => {
+            StartCheck::Replace => {
                 let claim = self.claim.take().expect(IN_ORDER);
                 member.replace_owner(claim, progress.confirmed.expect(IN_ORDER)).await?;
                 progress.is_replaced = true;
@@ -331,14 +349,17 @@ impl<'a, P: Program> Start<'a, P> {
         Ok(())
     }
 
-    async fn ask_as_restored(&mut self, is_rescue: bool) -> Result<(), SetupError> {
-        // A restart does not depend on the lookup of the list.
+    /// Gets the list if the program has to look it up. A restart does not depend on that.
+    fn look_up_members(&mut self) {
         if self.member.intent.members.is_empty()
             && let Ok(Some(members)) = self.program.check(false)
         {
             self.member.intent.set_members(members);
         }
+    }
 
+    async fn ask_as_restored(&mut self, is_rescue: bool) -> Result<(), SetupError> {
+        self.look_up_members();
         let log = self.log.as_ref().expect(IN_ORDER);
         let own = inspect(log, &*log.snapshots()).map_err(|error| self.disk.not_booted(error))?;
         let checked = self.member.check_restored(&own, log, is_rescue).await;
@@ -439,17 +460,40 @@ impl<'a, P: Program> Start<'a, P> {
     fn boot(&mut self, how: &Boot) -> Result<(), SetupError> {
         let log = self.log.as_mut().expect(IN_ORDER);
         let snapshots = log.snapshots();
-        let booted = match (how, self.program.backup()) {
-            (Boot::New { id, cluster }, Some(backup)) => {
-                found_as_admitted(log, &*snapshots, *id, cluster, backup, self.admitted_cluster)
+        let rescued = match how {
+            Boot::Standalone(options) => self.program.rescue(log, *options),
+            _ => Ok(None),
+        };
+        let booted = match (rescued, how, self.program.backup()) {
+            (Ok(Some(recovered)), ..) => Ok(recovered),
+            (Err(ReplayError::Boot(error)), ..) => Err(error),
+            (Err(source), ..) => {
+                return Err(SetupError::Replay {
+                    dir: self.disk.dir.clone(),
+                    source: source.into(),
+                });
             }
-            _ => boot(log, &*snapshots, how),
+            (Ok(None), Boot::New { id, cluster }, Some(backup)) => {
+                let term = self.member.intent.restored_term;
+                bootstrap_as_admitted(
+                    log,
+                    &*snapshots,
+                    *id,
+                    cluster,
+                    backup,
+                    self.admitted_cluster,
+                    term,
+                )
+            }
+            (Ok(None), ..) => boot(log, &*snapshots, how),
         };
         let recovered = booted.map_err(|error| self.disk.not_booted(error))?;
 
+        // A restored member that has had no leader has waited for the same peers (M3).
+        let is_newly_restored = recovered.snapshot.is_some() && recovered.last_index == 1;
         self.progress.booted = Some(Booted {
             is_first_start: recovered.incarnation == 1,
-            is_sole_founder: recovered.is_sole_founder(),
+            has_run_alone: recovered.has_always_been_alone() && !is_newly_restored,
         });
         self.recovered = Some(recovered);
         Ok(())
@@ -479,13 +523,18 @@ impl<'a, P: Program> Start<'a, P> {
     fn end_repair(&mut self, cause: Cause<P::Error>, is_local_check: bool) -> Refused<P::Error> {
         let is_removed = self.progress.fault == Some(DataFault::Removed);
         match cause {
-            Cause::Setup(SetupError::NotRepaired { reason, .. }) => self.unrepaired(Some(reason)),
+            Cause::Setup(SetupError::RepairForbidden(reason)) => {
+                self.unrepaired(Some(NoRepair::Forbidden(reason)))
+            }
+            cause @ Cause::Setup(SetupError::Unresolved { .. }) => {
+                Refused { cause, not_repaired: None }
+            }
             Cause::Setup(error) if is_removed || is_local_check => {
-                self.unrepaired(Some(format!("of this error: {error}")))
+                self.unrepaired(Some(NoRepair::Failed(Box::new(error))))
             }
             Cause::Program(_) if is_removed => self.unrepaired(None),
             cause => {
-                // The questions log the damage, and none has been asked yet.
+                // The checks log the damage, and none has been asked yet.
                 if is_local_check && let Some(damage) = &self.damage {
                     log::error!(target: LOG_TARGET, "{}", damage.text);
                 }
@@ -495,12 +544,12 @@ impl<'a, P: Program> Start<'a, P> {
     }
 
     /// The refusal that reports the damage itself.
-    fn unrepaired(&mut self, reason: Option<String>) -> Refused<P::Error> {
+    fn unrepaired(&mut self, reason: Option<NoRepair>) -> Refused<P::Error> {
         let Damage { fault, cause, .. } = self.damage.take().expect(IN_ORDER);
         // Most removals are intended, so their error is the same with and without repairs.
         if fault == DataFault::Removed
             && let Some(reason) = &reason
-            && reason != HAS_ONLY_COPY
+            && !matches!(reason, NoRepair::Forbidden(rule) if rule == HAS_ONLY_COPY)
         {
             log::info!(target: LOG_TARGET, "the removed member does not join again, because {reason}");
             return Refused { cause, not_repaired: None };
@@ -517,12 +566,15 @@ impl<'a, P: Program> Start<'a, P> {
             Obstacle::NothingToRescue => SetupError::NothingToRescue { dir },
             Obstacle::NotEmpty => SetupError::NotEmpty { dir },
             Obstacle::Fault => return self.unrepaired(None),
-            Obstacle::Alone => return self.unrepaired(Some("it knows no other member".into())),
+            Obstacle::Alone => {
+                return self
+                    .unrepaired(Some(NoRepair::Forbidden("it knows no other member".into())));
+            }
             Obstacle::EarlierRepair(earlier) => {
-                return self.unrepaired(Some(format!(
+                return self.unrepaired(Some(NoRepair::Forbidden(format!(
                     "{} holds the data of an earlier repair: check the disk, and move that directory elsewhere",
                     earlier.display()
-                )));
+                ))));
             }
         };
         Refused { cause: error.into(), not_repaired: None }

@@ -7,6 +7,15 @@ use super::log_end::LogEnd;
 use super::{Intent, SetupError};
 use crate::rounds::{Evidence, Peer};
 
+/// The advice for a server that cannot bootstrap its cluster without the founders that are silent.
+pub(super) const SILENT_FOUNDERS: &str = "a silent member may hold this cluster's data, so start all of them. If the \
+    cluster is new, a majority can go ahead: restart each running member with --bootstrap-with-majority, and take \
+    that flag out afterwards";
+
+/// Why a founder that plans another cluster holds the member up.
+pub(super) const OTHER_PLAN: &str =
+    "has another list of peers, or another token: give all founders the same";
+
 /// The part that a member has in its cluster's start, while it asks for admission.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Applicant {
@@ -33,7 +42,7 @@ pub(super) fn two_clusters(evidence: &Evidence, intent: &Intent) -> Option<Strin
 }
 
 /// The cluster that the peer runs. Of a peer that has only a log, just the id is known.
-fn cluster_of(peer: &Peer) -> Option<Cluster> {
+pub(super) fn cluster_of(peer: &Peer) -> Option<Cluster> {
     match peer.cluster() {
         Some(cluster) => Some(cluster.clone()),
         None => LogEnd::told_by(peer).map(|end| Cluster::new(end.cluster)),
@@ -58,8 +67,8 @@ pub(super) fn differ(one: &Cluster, other: &Cluster) -> bool {
         return one != other;
     }
     one.members().any(|member| {
-        let births = one.birth(member.id).zip(other.birth(member.id));
-        births.is_some_and(|(one, other)| one != other)
+        let directory_ids = one.directory_id(member.id).zip(other.directory_id(member.id));
+        directory_ids.is_some_and(|(one, other)| one != other)
     })
 }
 
@@ -72,9 +81,7 @@ pub(super) fn without_cluster(peer: &Peer, applicant: Applicant) -> Option<Strin
         (Ok(Answer::Planned(theirs)), Applicant::Founder(ours)) if theirs.id() == ours => {
             return None;
         }
-        (Ok(Answer::Planned(_)), Applicant::Founder(_)) => {
-            "has another list of peers, or another token: give all founders the same"
-        }
+        (Ok(Answer::Planned(_)), Applicant::Founder(_)) => OTHER_PLAN,
         (Ok(Answer::Planned(_)), _) => "waits to bootstrap a cluster",
         _ => "knows no members yet",
     };
@@ -88,11 +95,10 @@ pub(super) fn of_failure(error: &SetupError, intent: &Intent) -> Option<String> 
             "knows another directory at this URL, and does not replace it".into()
         }
         SetupError::NotInvited { .. } => {
-            let is_library = intent.name == intent.url(); // only the server gives its members names
-            let how = if is_library {
-                "`add_voter`, or `invite` of a service"
-            } else {
+            let how = if intent.is_server() {
                 "etcdctl member add --learner"
+            } else {
+                "`add_voter`, or `invite` of a service"
             };
             format!(
                 "runs a cluster without this member: add the member there ({how}), unless that peer admits its list \
@@ -127,10 +133,19 @@ pub(super) fn advice(
             "no majority runs: start the other members. If they are lost, this directory may hold the newest \
              writes, so see what a repair of its log keeps (oarlock wal repair) before you rescue a survivor",
         ),
+        (None, Applicant::Founder(_))
+            if intent.is_server() && !evidence.peers.iter().any(has_data) =>
+        {
+            Some(SILENT_FOUNDERS)
+        }
         (None, _) => Some(
             "no majority runs: start the other members, or rescue a survivor if most have lost their data",
         ),
     }
+}
+
+const fn has_data(peer: &Peer) -> bool {
+    peer.log_end.is_some() || peer.cluster().is_some()
 }
 
 /// The id of the cluster that a peer without data plans.

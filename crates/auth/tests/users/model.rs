@@ -39,7 +39,6 @@ impl Model {
     fn of(users: &Users) -> Self {
         let permissions = |role: &oarlock_auth::Role| {
             role.permissions()
-                .iter()
                 .map(|it| ((it.key.to_vec(), it.range_end.to_vec()), it.access))
                 .collect()
         };

@@ -51,10 +51,10 @@ pub enum Decision {
 /// # use oarlock_raftnode::membership::Cluster;
 /// let founders = Cluster::from_initial("token", &[("a", ["http://a:1"]), ("b", ["http://b:1"])])?;
 /// let id = founders.member_by_name("a").expect("listed").id;
-/// let mut admission = Admission::found(id, &founders);
+/// let mut admission = Admission::bootstrap(id, &founders);
 /// assert_eq!(admission.decide(&[Answer::Silent])?, Decision::Start);
 /// // The peer knows a data directory of this member, so that was lost.
-/// assert!(admission.decide(&[Answer::Member(founders.with_births([(id, 7)].into()))]).is_err());
+/// assert!(admission.decide(&[Answer::Member(founders.with_directory_ids([(id, 7)].into()))]).is_err());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
@@ -75,7 +75,6 @@ struct Founder {
     cluster: Cluster,
     /// The clusters that the same founders make at other levels.
     variants: Vec<Cluster>,
-    can_wait: bool,
     /// Another cluster that has answered at a founder's address. A peer that is silent later may be its member.
     other_cluster: Option<u64>,
 }
@@ -83,23 +82,24 @@ struct Founder {
 impl Admission {
     /// For the member `id`, whose directory is empty, and which is to bootstrap `cluster`.
     #[must_use]
-    pub fn found(id: u64, cluster: &Cluster) -> Self {
+    pub fn bootstrap(id: u64, cluster: &Cluster) -> Self {
         let others = cluster.members().filter(|member| member.id != id);
         let peers = others.map(|member| member.peer_urls.clone()).collect();
         Self { peers, intent: Intent::Found(Founder::new(id, cluster)) }
     }
 
-    /// As [`found`](Self::found), before [`found_from_backup`](super::found_from_backup) with the same arguments.
-    /// This writes `content` out once more, so its view has to begin at the first byte each time.
+    /// As [`bootstrap`](Self::bootstrap), before [`bootstrap_from_backup`](super::bootstrap_from_backup) with the same
+    /// arguments. This writes `content` out once more, so its view has to begin at the first byte each time.
     ///
     /// # Errors
     /// [`BootError::Backup`]: the content cannot be written out to compute its hash.
+    /// [`BootError::EmptyBackup`]: it has no bytes.
     pub fn restore(
         id: u64,
         founders: &Cluster,
         content: &mut dyn SnapshotView,
     ) -> Result<Self, BootError> {
-        Ok(Self::found(id, &cluster_of_backup(founders, content)?.0))
+        Ok(Self::bootstrap(id, &cluster_of_backup(founders, content)?.0))
     }
 
     /// For a member at `urls` that was told to join the members at `contacts`, and has restarted from its directory
@@ -117,7 +117,7 @@ impl Admission {
     }
 
     /// Lets a founder take one of these clusters instead, if other founders have begun it: the same founders at other
-    /// [levels](Cluster::founded_at), lowest first.
+    /// [levels](Cluster::bootstrapped_at), lowest first.
     #[must_use]
     pub fn or_any_of(mut self, variants: impl IntoIterator<Item = Cluster>) -> Self {
         if let Intent::Found(founder) = &mut self.intent {
@@ -173,13 +173,7 @@ impl Answer {
 
 impl Founder {
     fn new(id: u64, cluster: &Cluster) -> Self {
-        Self {
-            id,
-            cluster: cluster.clone(),
-            variants: Vec::new(),
-            can_wait: true,
-            other_cluster: None,
-        }
+        Self { id, cluster: cluster.clone(), variants: Vec::new(), other_cluster: None }
     }
 
     /// Returns the reason to wait, if there is one.
@@ -198,18 +192,18 @@ impl Founder {
             answers.iter().filter_map(|answer| answer.cluster(is_waiting)).collect();
         self.adopt_begun_variant(&clusters);
 
-        let mut strangers = 0;
+        let mut mismatches = 0;
         for known in clusters {
             self.check_place(known)?;
             if !self.is_ours(known) {
                 self.other_cluster = Some(known.id());
                 // A peer that runs alone may have started with a package's defaults, and be the next to start over.
-                let may_follow = self.can_wait && known.members().len() == 1;
-                strangers += usize::from(!self.is_predecessor(known) && !may_follow);
+                let may_follow = known.members().len() == 1;
+                mismatches += usize::from(!self.is_predecessor(known) && !may_follow);
             }
         }
-        if strangers > 0 && strangers == answers.len() {
-            return Err(Unwelcome::Strangers { ours: self.cluster.id() });
+        if mismatches > 0 && mismatches == answers.len() {
+            return Err(Unwelcome::ClusterIdMismatch { ours: self.cluster.id() });
         }
 
         let Some(theirs) = self.other_cluster else { return Ok(None) };
@@ -283,8 +277,7 @@ impl Founder {
     /// Whether the founders are replacing this cluster machine by machine: it has run at this member's address, lies on
     /// their addresses alone, and has another token. Member ids come from the token, so a common one shows the same.
     fn is_predecessor(&self, known: &Cluster) -> bool {
-        self.can_wait
-            && self.at_own_address(known).is_some_and(|old| has_run(known, old.id))
+        self.at_own_address(known).is_some_and(|old| has_run(known, old.id))
             && known.members().all(|old| self.has_address_of(old))
             && !self.cluster.members().any(|new| known.has_listed(new.id))
     }
@@ -301,29 +294,4 @@ fn weight_of(variant: &Cluster, clusters: &[&Cluster]) -> (bool, usize) {
     let has_had_leader =
         theirs.clone().any(|known| known.members().any(|member| has_run(known, member.id)));
     (has_had_leader, theirs.count())
-}
-
-/// Refuses to found a cluster that exists. Its members would treat this one as the member that it was before it lost
-/// its data, and it would vote a second time (etcd issue 12227; etcd has a check with this name). Also refuses to found
-/// a cluster if all other members belong to another one, because they would refuse every connection.
-///
-/// `answers` are those of the other founding members (`ask_members`). A missing answer is no objection, because members
-/// of a new cluster do not answer yet. A founding member has run before if the others know the id of its data
-/// directory, which each node publishes automatically. For members that read only library level 0, the others may know
-/// only client URLs.
-///
-/// This is one round of an [`Admission`], for a caller that cannot wait.
-///
-/// # Errors
-/// [`Unwelcome`].
-#[doc(hidden)]
-#[deprecated(note = "use `Survey`, or `Admission` if you ask the peers yourself")]
-pub fn check_not_bootstrapped(
-    id: u64,
-    cluster: &Cluster,
-    answers: &[Option<Cluster>],
-) -> Result<(), Unwelcome> {
-    let answers: Vec<_> =
-        answers.iter().map(|known| known.clone().map_or(Answer::Silent, Answer::Member)).collect();
-    Founder { can_wait: false, ..Founder::new(id, cluster) }.judge(&answers, &[]).map(drop)
 }

@@ -1,4 +1,4 @@
-//! Bootstraps a cluster whose state machines start from a backup or a local state. The log has no founding entries,
+//! Bootstraps a cluster whose state machines start from a backup or a local state. The log has no bootstrap entries,
 //! because a member that lost its snapshot would replay them and start empty.
 
 use std::collections::BTreeMap;
@@ -7,14 +7,14 @@ use std::io::{self, BufWriter, Write};
 
 use oarlock_logstore::{LogBatch, LogStore, SnapshotError, SnapshotMark, SnapshotStore};
 use oarlock_membership::Cluster;
-use oarlock_wire::levels::{self, Rises};
+use oarlock_wire::levels::{self, LevelUpgrades};
 use oarlock_wire::{SnapshotHead, Window};
 use raft::eraftpb::{ConfState, HardState};
 use sha2::{Digest, Sha256};
 use twox_hash::XxHash3_64;
 
 use super::start::{check_founders, check_self, expect_empty, first_metadata, fresh, write};
-use super::{BootError, Recovered};
+use super::{BootError, BootState, Recovered};
 use crate::log_view::{ConfChangeIndex, LoggedIds};
 use crate::watched::ViewWriter;
 use crate::{SnapshotView, log};
@@ -26,10 +26,10 @@ const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::backup";
 const INDEX: u64 = 1;
 const TERM: u64 = 1;
 
-/// Founds a cluster whose state machines begin with a given content instead of empty, for example that of a backup.
+/// Bootstraps a cluster whose state machines begin with a given content instead of empty, for example that of a backup.
 ///
-/// Each founding member calls this once, by itself, with the same list of members and the same content. After that, and
-/// after a crash, it [restarts](super::Boot::Restart) like any other member. The content's hash is part of the
+/// Each bootstrap member calls this once, by itself, with the same list of members and the same content. After that,
+/// and after a crash, it [restarts](super::Boot::Restart) like any other member. The content's hash is part of the
 /// cluster's id, which `Recovered::cluster` has: founders with different contents refuse each other, and so do members
 /// of the cluster from which the backup was taken. No member counts as removed, and no proposal as applied. Members
 /// that join later get the content by a snapshot.
@@ -38,7 +38,7 @@ const TERM: u64 = 1;
 /// on; below it, choose another token for the second.
 ///
 /// `content` is written out twice, and has to give the same bytes each time, on every founder. It has to be of the
-/// state machine's level in `cluster` ([`Cluster::founded_at`]; level 0 if that is not called). So pass the stored
+/// state machine's level in `cluster` ([`Cluster::bootstrapped_at`]; level 0 if that is not called). So pass the stored
 /// bytes, as a `Vec<u8>` or a `BackupFile`. The view of a state machine that has loaded them may differ from founder to
 /// founder, for example by the order of a hash map. To check the bytes first, let a spare state machine
 /// [restore](crate::StateMachine::restore) them.
@@ -50,7 +50,7 @@ const TERM: u64 = 1;
 ///
 /// ```
 /// # use oarlock_raftnode::{membership::Cluster, storage::{MemSnapshots, MemStore}};
-/// use oarlock_raftnode::bootstrap::{Boot, boot, found_from_backup, is_initialised};
+/// use oarlock_raftnode::bootstrap::{Boot, boot, bootstrap_from_backup, is_initialised};
 /// # let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
 /// # let mut content = b"what the backup holds".to_vec();
 /// let founders = Cluster::from_initial("restored 1", &[("a", ["http://127.0.0.1:2380"])])?;
@@ -58,33 +58,35 @@ const TERM: u64 = 1;
 /// let recovered = if is_initialised(&log)? {
 ///     boot(&mut log, &snapshots, &Boot::Restart)?
 /// } else {
-///     found_from_backup(&mut log, &snapshots, id, &founders, &mut content)?
+///     bootstrap_from_backup(&mut log, &snapshots, id, &founders, &mut content)?
 /// };
 /// assert_ne!(recovered.cluster.id(), founders.id());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub fn found_from_backup(
+pub fn bootstrap_from_backup(
     store: &mut dyn LogStore,
     snapshots: &dyn SnapshotStore,
     id: u64,
     cluster: &Cluster,
     content: &mut dyn SnapshotView,
 ) -> Result<Recovered, BootError> {
-    found_as_admitted(store, snapshots, id, cluster, content, None)
+    bootstrap_as_admitted(store, snapshots, id, cluster, content, None, TERM)
 }
 
-/// As [`found_from_backup`], for a founder whose [`Admission`](super::Admission) has written `content` out before, and
-/// has planned the cluster with the id `admitted`.
+/// As [`bootstrap_from_backup`], for a founder whose [`Admission`](super::Admission) has written `content` out before,
+/// and has planned the cluster with the id `admitted`. Its first election follows `first_term`, which may differ
+/// between founders.
 ///
 /// # Errors
-/// As for [`found_from_backup`].
-pub fn found_as_admitted(
+/// As for [`bootstrap_from_backup`].
+pub fn bootstrap_as_admitted(
     store: &mut dyn LogStore,
     snapshots: &dyn SnapshotStore,
     id: u64,
     cluster: &Cluster,
     content: &mut dyn SnapshotView,
     admitted: Option<u64>,
+    first_term: u64,
 ) -> Result<Recovered, BootError> {
     expect_empty(&store.state()?)?;
     check_founders(id, cluster)?;
@@ -93,24 +95,16 @@ pub fn found_as_admitted(
         return Err(BootError::BackupChanges); // the id covers the content (M3)
     }
 
-    let mut is_empty = false;
     let write_content = |head: &SnapshotHead, to: &mut dyn Write| {
         head.write_to(to).map_err(not_written)?;
         let mut again = XxHash3_64::new();
-        let mut writer = ViewWriter::new(Hashed { to, update: |bytes: &[u8]| again.write(bytes) });
-        writer.write_view(content).map_err(not_written)?;
-        is_empty = !writer.is_used();
+        let hashed = Hashed { to, update: |bytes: &[u8]| again.write(bytes) };
+        ViewWriter::new(hashed).write_view(content).map_err(not_written)?;
         if again.finish() == fingerprint { Ok(()) } else { Err(BootError::BackupChanges) }
     };
-    let recovered = found_at_snapshot(store, snapshots, id, cluster, write_content)?;
+    let recovered =
+        bootstrap_at_snapshot(store, snapshots, id, cluster, first_term, write_content)?;
 
-    if is_empty {
-        log::warn!(
-            target: LOG_TARGET,
-            "the backup is empty, so member {id:x} begins without any state. If the backup should have content, its \
-             view has a reader that was used up before: delete the new cluster, and restore it from a `BackupFile`"
-        );
-    }
     log::info!(
         target: LOG_TARGET,
         "member {id:x} bootstrapped cluster {:x} of {} from a backup of {} bytes",
@@ -118,7 +112,7 @@ pub fn found_as_admitted(
         recovered.cluster.members().len(),
         recovered.snapshot_len
     );
-    Ok(recovered.sealed())
+    Ok(recovered)
 }
 
 /// Returns the cluster that `founders` restore from a backup, and a fingerprint of the backup's content. The cluster
@@ -137,25 +131,30 @@ pub(super) fn cluster_of_backup(
         fingerprint.write(bytes);
     };
     let hashed = Hashed { to: io::sink(), update };
-    ViewWriter::new(hashed).write_view(content).map_err(BootError::Backup)?;
+    let mut writer = ViewWriter::new(hashed);
+    writer.write_view(content).map_err(BootError::Backup)?;
+    if !writer.is_used() {
+        return Err(BootError::EmptyBackup);
+    }
 
     let hash: [u8; 32] = hash.finalize().into();
-    Ok((founders.clone().founded_with(&hash).with_history(None), fingerprint.finish()))
+    Ok((founders.clone().bootstrapped_with(&hash).with_history(None), fingerprint.finish()))
 }
 
-/// Founds a cluster from a state that each founder has already, such as a part of another cluster's state at one entry.
+/// Bootstraps a cluster from a state that each founder has already, such as a part of another cluster's state at one
+/// entry.
 ///
-/// Unlike with [`found_from_backup`], `cluster` may have learners, its id stays, and the states are not compared: give
-/// different states different ids. Without `content`, the state machine [keeps its own
-/// data](crate::StateMachine::keeps_own_data), and has made it durable with the applied index 1; that needs library
-/// level 3.
+/// Unlike with [`bootstrap_from_backup`], `cluster` may have learners, its id stays, and the states are not compared:
+/// give different states different ids. Without `content`, the state machine
+/// [keeps its own data](crate::StateMachine::keeps_own_data), and has made it durable with the applied index 1; that
+/// needs library level 3.
 ///
 /// A [history](Cluster::history) with the index 1 is kept too. Without one, the cluster generates its own at library
 /// level 5.
 ///
 /// # Errors
-/// As for [`found_from_backup`].
-pub fn found_from_state(
+/// As for [`bootstrap_from_backup`].
+pub fn bootstrap_from_state(
     store: &mut dyn LogStore,
     snapshots: &dyn SnapshotStore,
     id: u64,
@@ -177,14 +176,15 @@ pub fn found_from_state(
     let history =
         cluster.history().filter(|history| history.index == INDEX && library >= levels::HISTORY);
     let cluster = cluster.clone().with_history(history);
-    let recovered = found_at_snapshot(store, snapshots, id, cluster, |head, to| {
+    let mut recovered = bootstrap_at_snapshot(store, snapshots, id, cluster, TERM, |head, to| {
         let written = match content {
             Some(view) => head.write_to(to).and_then(|()| ViewWriter::new(to).write_view(view)),
             None => head.write_bare(to),
         };
         written.map_err(not_written)
     })?;
-    Ok(Recovered { is_bare, ..recovered }.sealed())
+    recovered.state.is_bare = is_bare;
+    Ok(recovered)
 }
 
 fn not_written(source: io::Error) -> BootError {
@@ -192,23 +192,19 @@ fn not_written(source: io::Error) -> BootError {
 }
 
 /// Makes the snapshot durable, unless `write_file` fails, and then the log that begins with it.
-fn found_at_snapshot(
+fn bootstrap_at_snapshot(
     store: &mut dyn LogStore,
     snapshots: &dyn SnapshotStore,
     id: u64,
     cluster: Cluster,
+    first_term: u64,
     write_file: impl FnOnce(&SnapshotHead, &mut dyn Write) -> Result<(), BootError>,
 ) -> Result<Recovered, BootError> {
     let voters = cluster.voters().map(|member| member.id).collect();
     let learners = cluster.learners().map(|member| member.id).collect();
     let conf_state = ConfState { voters, learners, ..ConfState::default() };
     let mark = SnapshotMark { index: INDEX, term: TERM, conf_state };
-    let head = SnapshotHead {
-        mark: mark.clone(),
-        cluster: cluster.clone(),
-        window: Window::new(),
-        births: BTreeMap::new(),
-    };
+    let head = SnapshotHead::new(mark.clone(), cluster.clone(), Window::new(), BTreeMap::new());
 
     let mut sink = snapshots.create(head.id())?;
     let mut buffered = BufWriter::with_capacity(1 << 16, &mut sink);
@@ -219,7 +215,8 @@ fn found_at_snapshot(
 
     // The file is durable under its name, so the log may name it (O5).
     let metadata = first_metadata(id, &cluster);
-    let hard_state = HardState { term: TERM, commit: INDEX, ..HardState::default() };
+    let hard_state =
+        HardState { term: first_term.max(TERM), commit: INDEX, ..HardState::default() };
     let batch = LogBatch {
         metadata: Some(metadata.encode()),
         install: Some(mark.clone()),
@@ -230,9 +227,9 @@ fn found_at_snapshot(
 
     let mut ids = LoggedIds::default();
     ids.install(cluster.history());
-    Ok(Recovered {
+    Ok(Recovered::new(BootState {
         ids,
-        rises: Rises::after(cluster.levels()),
+        level_upgrades: LevelUpgrades::after(cluster.levels()),
         changes: ConfChangeIndex::none_through(INDEX),
         kept_max_learners: head.max_learners(),
         committed_cluster: cluster.clone(),
@@ -245,7 +242,7 @@ fn found_at_snapshot(
         last_index: INDEX,
         marked_index: INDEX,
         ..fresh(metadata)
-    })
+    }))
 }
 
 /// A writer that calls `update` with the bytes that pass through it.

@@ -8,7 +8,7 @@ use oarlock_membership::record::RecordError;
 use oarlock_wire::SnapshotHeadError;
 
 use super::MetadataError;
-use crate::error::{Remedy, Verdict};
+use crate::error::{DirectoryVerdict, Remedy};
 
 /// Why a node cannot start from the data on disk. Nothing was written, except perhaps with [`Log`](Self::Log).
 #[derive(thiserror::Error)]
@@ -49,13 +49,13 @@ pub enum BootError {
     /// The member id is 0, which no member has.
     #[error("a member's id is 0, which no member can have")]
     ZeroId,
-    /// This member is not among the founding members, or not in the members that a peer reported. Check its peer URLs.
+    /// This member is not among the bootstrap members, or not in the members that a peer reported. Check its peer URLs.
     #[error("member {id:x} is not among the members given")]
     NotAMember {
         /// The id of the member.
         id: u64,
     },
-    /// The list of founding members has no voter, or contains members that cannot found a cluster.
+    /// The list of bootstrap members has no voter, or contains members that cannot bootstrap a cluster.
     #[error("these members cannot bootstrap a cluster: {0}")]
     Founders(&'static str),
     /// The state machine could not write out the content of the backup, with which the cluster was to begin.
@@ -68,8 +68,14 @@ pub enum BootError {
          repeats its bytes, such as a `BackupFile` or a `Vec<u8>`"
     )]
     BackupChanges,
-    /// There is a snapshot, but the log has no owner: an earlier start ended while it founded a cluster from a backup.
-    /// Found it from the backup again, or move the data aside first.
+    /// The backup has no bytes, like a file whose writing has failed, or a view whose reader is used up.
+    #[error(
+        "the backup is empty, so nothing was stored: check its file, and pass a view that repeats its bytes, such as \
+         a `BackupFile` or a `Vec<u8>`. If the state really is empty, bootstrap without a backup"
+    )]
+    EmptyBackup,
+    /// There is a snapshot, but the log has no owner: an earlier start ended while it bootstrapped a cluster from a
+    /// backup. Found it from the backup again, or move the data aside first.
     #[error(
         "snapshot {0} is left of an unfinished bootstrap from a backup: repeat that bootstrap, or move the \
          data aside first"
@@ -217,11 +223,11 @@ pub enum BootError {
         /// The fault of its head.
         source: SnapshotHeadError,
     },
-    /// The rescue would discard entries that a state machine with its own data may have applied. Use
-    /// [`Boot::StandaloneWithData`](super::Boot::StandaloneWithData).
+    /// The rescue would discard entries that a state machine with its own data may have applied. Set
+    /// [`Standalone::applied`](super::Standalone::applied).
     #[error(
         "the rescue would discard entries from {first} on, which the state machine's own data may contain: \
-         give its applied index to Boot::StandaloneWithData"
+         set Standalone::applied to its applied index"
     )]
     AppliedUnknown {
         /// The first entry that would be discarded.
@@ -233,11 +239,11 @@ pub enum BootError {
     /// An earlier run has stored a verdict on this data directory. Only a rescue lifts it.
     #[error("member {id:x} {verdict}: {}", verdict.remedy())]
     #[non_exhaustive]
-    Verdict {
+    DirectoryVerdict {
         /// The id of the member.
         id: u64,
         /// The fault that the earlier run found.
-        verdict: Verdict,
+        verdict: DirectoryVerdict,
     },
 }
 
@@ -247,7 +253,7 @@ impl BootError {
     pub const fn remedy(&self) -> Option<Remedy> {
         Some(match self {
             Self::Removed { .. } => Remedy::Join,
-            Self::Verdict { verdict, .. } => verdict.remedy(),
+            Self::DirectoryVerdict { verdict, .. } => verdict.remedy(),
             Self::ForeignLog { .. } | Self::ForeignSnapshot { .. } => Remedy::PutBack,
             Self::Metadata(MetadataError::Version(_))
             | Self::Entry { .. }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use oarlock_membership::{Member, RescueProof, record};
 use prost::Message;
 
-use crate::error::Verdict;
+use crate::error::DirectoryVerdict;
 
 /// The owner of a log, and its present incarnation. Each start writes a record, and the latest one counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub struct Metadata {
     /// The cluster id. A rescue may change it.
     pub cluster_id: u64,
     /// The id of the data directory: a random number from when the log was created.
-    pub birth: u64,
+    pub directory_id: u64,
     /// The number of starts, from 1.
     pub incarnation: u64,
     /// The number of rescues, from 0.
@@ -57,7 +57,7 @@ struct MetadataRecord {
     #[prost(fixed64, tag = "3")]
     cluster_id: u64,
     #[prost(fixed64, tag = "4")]
-    birth: u64,
+    directory_id: u64,
     #[prost(uint64, tag = "5")]
     incarnation: u64,
     #[prost(uint64, tag = "6")]
@@ -144,27 +144,29 @@ struct VerdictFields {
     numbers: Vec<u64>,
 }
 
-pub(super) fn verdict(record: &[u8]) -> Option<Verdict> {
+pub(super) fn verdict(record: &[u8]) -> Option<DirectoryVerdict> {
     let VerdictFields { kind, numbers, .. } = VerdictFields::decode(record).ok()?;
     match (kind, &numbers[..]) {
-        (1 | 4, &[acknowledged, last_index]) => {
-            Some(Verdict::LostEntries { acknowledged, last_index, may_hold_only_copy: kind == 4 })
-        }
-        (2, &[commit]) => Some(Verdict::Diverged { commit }),
-        (3, &[by]) => Some(Verdict::LeftOut { by }),
+        (1 | 4, &[acknowledged, last_index]) => Some(DirectoryVerdict::LostEntries {
+            acknowledged,
+            last_index,
+            may_hold_only_copy: kind == 4,
+        }),
+        (2, &[commit]) => Some(DirectoryVerdict::Diverged { commit }),
+        (3, &[by]) => Some(DirectoryVerdict::LeftOut { by }),
         _ => None,
     }
 }
 
 /// Adds `verdict` to an encoded record that has none yet.
-pub(super) fn with_verdict(record: &[u8], verdict: Verdict) -> Bytes {
+pub(super) fn with_verdict(record: &[u8], verdict: DirectoryVerdict) -> Bytes {
     let (kind, numbers) = match verdict {
         // An earlier release would repair a log with kind 1, and refuses one with a kind that it does not know (M22).
-        Verdict::LostEntries { acknowledged, last_index, may_hold_only_copy } => {
+        DirectoryVerdict::LostEntries { acknowledged, last_index, may_hold_only_copy } => {
             (if may_hold_only_copy { 4 } else { 1 }, vec![acknowledged, last_index])
         }
-        Verdict::Diverged { commit } => (2, vec![commit]),
-        Verdict::LeftOut { by } => (3, vec![by]),
+        DirectoryVerdict::Diverged { commit } => (2, vec![commit]),
+        DirectoryVerdict::LeftOut { by } => (3, vec![by]),
     };
     let fields = VerdictFields { version: VERSION_WITH_VERDICT, kind, numbers };
     [record, &fields.encode_to_vec()].concat().into()
@@ -173,11 +175,11 @@ pub(super) fn with_verdict(record: &[u8], verdict: Verdict) -> Bytes {
 impl Metadata {
     /// The record of a member's first start, without contacts. None of the numbers may be 0.
     #[must_use]
-    pub const fn new(id: u64, cluster_id: u64, birth: u64) -> Self {
+    pub const fn new(id: u64, cluster_id: u64, directory_id: u64) -> Self {
         Self {
             id,
             cluster_id,
-            birth,
+            directory_id,
             incarnation: 1,
             rescue_epoch: 0,
             contacts: Vec::new(),
@@ -206,7 +208,7 @@ impl Metadata {
             version: VERSION,
             id: self.id,
             cluster_id: self.cluster_id,
-            birth: self.birth,
+            directory_id: self.directory_id,
             incarnation: self.incarnation,
             rescue_epoch: self.rescue_epoch,
             contacts: self.contacts.iter().cloned().map(Into::into).collect(),
@@ -229,7 +231,7 @@ impl Metadata {
         for (number, what) in [
             (record.id, "member"),
             (record.cluster_id, "cluster"),
-            (record.birth, "birth"),
+            (record.directory_id, "birth"),
             (record.incarnation, "incarnation"),
         ] {
             if number == 0 {
@@ -240,7 +242,7 @@ impl Metadata {
         Ok(Self {
             id: record.id,
             cluster_id: record.cluster_id,
-            birth: record.birth,
+            directory_id: record.directory_id,
             incarnation: record.incarnation,
             rescue_epoch: record.rescue_epoch,
             contacts: record.contacts.into_iter().map(Into::into).collect(),

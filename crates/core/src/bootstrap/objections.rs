@@ -8,20 +8,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oarlock_membership::{Cluster, Levels, cluster_id, quorum};
+use oarlock_membership::{Cluster, Levels, cluster_id, member_id, quorum};
 use oarlock_wire::levels::LIBRARY;
 
 use super::Recovered;
 use crate::Vitals;
-use crate::error::{Unwelcome, Verdict};
+use crate::error::{DirectoryVerdict, Unwelcome};
 use crate::log_view::HistoryState;
 
-/// The levels at which later versions of a program found the cluster that an earlier version founded at 0.0, as the
-/// server does (L11).
-const FOUNDING_LEVELS: [Levels; 2] = [Levels::new(1, 0), Levels::new(1, 1)];
+/// The levels at which later versions of a program found the cluster that an earlier version bootstrapped at 0.0, as
+/// the server does (L11).
+const BOOTSTRAP_LEVELS: [Levels; 2] = [Levels::new(1, 0), Levels::new(1, 1)];
 
-/// The highest levels that [`is_founded_alone`] tries. Each pair of levels costs one hash.
-const MAX_FOUNDING_LEVELS: Levels = Levels::new(LIBRARY, 255);
+/// The highest levels that [`is_bootstrapped_alone`] tries. Each pair of levels costs one hash.
+const MAX_BOOTSTRAP_LEVELS: Levels = Levels::new(LIBRARY, 255);
+
+/// Describes a founder whose program derives its peer URL, and so its ids, from the machine.
+#[derive(Clone, Debug)]
+pub struct DerivedUrl {
+    /// The token of its bootstrap.
+    pub token: String,
+    /// The peer URLs that it has if none is derived.
+    pub default_urls: Vec<String>,
+}
 
 /// A member's own identity and history, against which it checks the member lists that its peers report.
 #[derive(Clone, Debug)]
@@ -29,7 +38,7 @@ pub struct RunningMember {
     /// Its member id.
     id: u64,
     /// The id of its data directory.
-    birth: u64,
+    directory_id: u64,
     /// Its applied members, with the data directory ids of its whole log.
     cluster: Cluster,
     /// Its peer URLs.
@@ -40,8 +49,8 @@ pub struct RunningMember {
     history: HistoryState,
     /// Whether it has known a leader since its start.
     has_leader: bool,
-    /// Whether it has founded its cluster alone, was not rescued, and had no later change of the members in its log at
-    /// its start.
+    /// Whether it has bootstrapped its cluster alone, was not rescued, and had no later change of the members in its
+    /// log at its start.
     started_alone: bool,
 }
 
@@ -52,15 +61,15 @@ impl RunningMember {
         let voters = recovered.contacts.iter().filter(|contact| contact.is_voter());
         Self {
             id: recovered.id,
-            birth: recovered.birth,
-            cluster: recovered.cluster.clone().with_births(recovered.known_births()),
+            directory_id: recovered.directory_id,
+            cluster: recovered.cluster.clone().with_directory_ids(recovered.known_directory_ids()),
             urls: recovered.identity().urls,
             voters: voters.map(|voter| voter.id).collect(),
             history: recovered.history(),
             has_leader: false,
             started_alone: recovered.rescue_epoch == 0
                 && recovered.changes.within(2, u64::MAX).next().is_none()
-                && is_founded_alone(recovered),
+                && is_bootstrapped_alone(recovered),
         }
     }
 
@@ -78,7 +87,7 @@ impl RunningMember {
     /// Whether the log contains the id of this data directory. Publishing the id needs a leader.
     #[must_use]
     pub fn has_published(&self) -> bool {
-        self.cluster.birth(self.id) == Some(self.birth)
+        self.cluster.directory_id(self.id) == Some(self.directory_id)
     }
 
     /// Whether this member has bootstrapped an empty cluster alone, and has always been alone. A restored cluster has
@@ -88,6 +97,24 @@ impl RunningMember {
         self.started_alone && self.cluster.members().len() <= 1 && self.cluster.removed().is_empty()
     }
 
+    /// This sole founder under the ids that it would have got as the member `expected` of `known`, if it may have
+    /// bootstrapped that cluster with another URL.
+    #[must_use]
+    pub fn as_founder_of(&self, known: &Cluster, expected: u64, url: &DerivedUrl) -> Option<Self> {
+        let listed = known.member(expected)?;
+        let [by_default, by_listed] =
+            [&url.default_urls, &listed.peer_urls].map(|urls| member_id(urls, &url.token, None));
+        let is_candidate = [self.id, by_default, by_listed].contains(&expected);
+
+        let may_be_founder =
+            self.is_sole_founder() && is_candidate && is_bootstrapped_by(known.id(), expected);
+        may_be_founder.then(|| Self {
+            id: expected,
+            cluster: Cluster::new(known.id()),
+            ..self.clone()
+        })
+    }
+
     fn shares_history(&self, known: &Cluster) -> bool {
         known.id() == self.cluster.id()
             && known.history().is_some()
@@ -95,7 +122,7 @@ impl RunningMember {
     }
 
     fn is_other_directory(&self, known: &Cluster) -> bool {
-        known.birth(self.id).is_some_and(|birth| birth != self.birth)
+        known.directory_id(self.id).is_some_and(|directory_id| directory_id != self.directory_id)
     }
 
     /// Whether an answer certainly comes from another cluster or another history.
@@ -142,7 +169,7 @@ impl RunningMember {
     #[must_use]
     pub fn objection(&self, peer: u64, known: &Cluster) -> Option<Unwelcome> {
         if known.id() != self.cluster.id() {
-            return Some(Unwelcome::Strangers { ours: self.cluster.id() });
+            return Some(Unwelcome::ClusterIdMismatch { ours: self.cluster.id() });
         }
         if self.shares_history(known) {
             return None;
@@ -156,8 +183,11 @@ impl RunningMember {
             return Some(Unwelcome::AlreadyBootstrapped { id: self.id });
         }
 
-        let is_peer_replaced =
-            self.cluster.birth(peer).zip(known.birth(peer)).is_some_and(|(was, is)| was != is);
+        let is_peer_replaced = self
+            .cluster
+            .directory_id(peer)
+            .zip(known.directory_id(peer))
+            .is_some_and(|(was, is)| was != is);
         let is_other =
             self.is_foreign(known) || is_peer_replaced || self.is_listed_as_removed(known);
         is_other.then_some(Unwelcome::OtherHistory { id: self.id })
@@ -172,7 +202,10 @@ impl RunningMember {
         if let Some((&by, _)) =
             answers.iter().find(|(peer, known)| self.is_left_out_by(**peer, known))
         {
-            return Err(Unwelcome::Verdict { id: self.id, verdict: Verdict::LeftOut { by } });
+            return Err(Unwelcome::DirectoryVerdict {
+                id: self.id,
+                verdict: DirectoryVerdict::LeftOut { by },
+            });
         }
         for known in answers.values() {
             self.check_answer(known)?;
@@ -261,7 +294,7 @@ impl RunningMember {
 
     /// Whether `known`, and most of its other voters, list this member with another directory.
     fn is_outvoted_in(&self, known: &Cluster, answers: &BTreeMap<u64, Cluster>) -> bool {
-        if !self.has_duplicate_in(known) {
+        if !self.is_listed_with_other_directory(known) {
             return false;
         }
 
@@ -269,12 +302,12 @@ impl RunningMember {
         let witnesses = known.members().filter(|member| member.is_voter() || is_only_voter);
         let others = witnesses.filter(|member| member.id != self.id);
         let their_answers = others.clone().filter_map(|member| answers.get(&member.id));
-        let agreeing = their_answers.filter(|answer| self.has_duplicate_in(answer));
+        let agreeing = their_answers.filter(|answer| self.is_listed_with_other_directory(answer));
         quorum::is_majority(agreeing.count(), others.count())
     }
 
     /// Whether `known` is this member's cluster, and lists this member with another directory.
-    fn has_duplicate_in(&self, known: &Cluster) -> bool {
+    fn is_listed_with_other_directory(&self, known: &Cluster) -> bool {
         known.id() == self.cluster.id()
             && known.member(self.id).is_some()
             && self.is_other_directory(known)
@@ -289,8 +322,8 @@ impl RunningMember {
         let leads_alone =
             vitals.leader == self.id && self.cluster.voters().map(|voter| voter.id).eq([self.id]);
         if leads_alone && self.shares_history(known) && self.is_listed_as_removed(known) {
-            let verdict = Verdict::Diverged { commit: vitals.commit };
-            return Err(Unwelcome::Verdict { id: self.id, verdict });
+            let verdict = DirectoryVerdict::Diverged { commit: vitals.commit };
+            return Err(Unwelcome::DirectoryVerdict { id: self.id, verdict });
         }
         Ok(())
     }
@@ -333,27 +366,34 @@ impl RunningMember {
 /// URLs without a data directory id.
 #[must_use]
 pub fn has_run(known: &Cluster, id: u64) -> bool {
-    known.birth(id).is_some()
+    known.directory_id(id).is_some()
         || known.member(id).is_some_and(|member| !member.client_urls.is_empty())
 }
 
-/// Whether the cluster's id is derived from this member alone. The id also hashes the founding levels, which no
+/// Whether the cluster's id is derived from this member alone. The id also hashes the bootstrap levels, which no
 /// snapshot records; they are at most those of the log.
-fn is_founded_alone(recovered: &Recovered) -> bool {
+fn is_bootstrapped_alone(recovered: &Recovered) -> bool {
     let base = cluster_id([recovered.id]);
-    let highest = recovered.rises.in_log().lower(MAX_FOUNDING_LEVELS);
+    let highest = recovered.level_upgrades.in_log().lower(MAX_BOOTSTRAP_LEVELS);
     (0..=highest.machine).any(|machine| {
         (0..=highest.library)
             .any(|library| id_at(base, Levels::new(library, machine)) == recovered.cluster.id())
     })
 }
 
-/// Whether `id` is that of the cluster `base` at higher founding levels.
-fn is_variant(id: u64, base: u64) -> bool {
-    FOUNDING_LEVELS.iter().any(|levels| id_at(base, *levels) == id)
+/// Whether `cluster` is the id that a server gets which bootstraps alone as the member `founder`, in any release.
+#[must_use]
+pub fn is_bootstrapped_by(cluster: u64, founder: u64) -> bool {
+    let base = cluster_id([founder]);
+    cluster == base || is_variant(cluster, base)
 }
 
-/// The id of the cluster `base`, if it is founded at `levels`.
+/// Whether `id` is that of the cluster `base` at higher bootstrap levels.
+fn is_variant(id: u64, base: u64) -> bool {
+    BOOTSTRAP_LEVELS.iter().any(|levels| id_at(base, *levels) == id)
+}
+
+/// The id of the cluster `base`, if it is bootstrapped at `levels`.
 fn id_at(base: u64, levels: Levels) -> u64 {
-    Cluster::new(base).founded_at(levels).id()
+    Cluster::new(base).bootstrapped_at(levels).id()
 }

@@ -2,7 +2,8 @@
 //!
 //! This is etcd's `--force-new-cluster`, with the differences documented at [`StandalonePlan`].
 
-use oarlock_logstore::{LogBatch, LogState, LogStore, SnapshotStore, convert};
+use bytes::Bytes;
+use oarlock_logstore::{LogBatch, LogState, LogStore, SnapshotMark, SnapshotStore, convert};
 use oarlock_membership::{
     LogSpan, Member, PlanError, RescueProof, StandalonePlan, Survivor, UncommittedTail,
 };
@@ -28,13 +29,18 @@ pub struct Standalone {
     /// Rescue even a log that was rescued before. Without this option, a rescue flag that was left in a unit file has
     /// no effect at the next start.
     pub again: bool,
+    /// For a state machine with its own data: what [`StateMachine::applied_index`](crate::StateMachine::applied_index)
+    /// returns. The log's commit index is not synced, so after a power cut the state machine may know better what was
+    /// committed. Entries up to this index are never discarded. Data that is older than its head is refused before
+    /// anything is written.
+    pub applied: Option<u64>,
 }
 
 impl Standalone {
     /// A rescue that gives the cluster a new id, and does nothing to a log that was rescued before.
     #[must_use]
     pub const fn new(tail: UncommittedTail) -> Self {
-        Self { tail, keep_cluster_id: false, again: false }
+        Self { tail, keep_cluster_id: false, again: false, applied: None }
     }
 }
 
@@ -48,29 +54,7 @@ pub fn plan_standalone(
     snapshots: &dyn SnapshotStore,
     rescue: Standalone,
 ) -> Result<Option<StandalonePlan>, BootError> {
-    preview(store, snapshots, rescue, None)
-}
-
-/// As [`plan_standalone`], for [`Boot::StandaloneWithData`](super::Boot::StandaloneWithData).
-///
-/// # Errors
-/// As for [`boot`](super::boot); nothing is written.
-pub fn plan_standalone_with_data(
-    store: &dyn LogStore,
-    snapshots: &dyn SnapshotStore,
-    rescue: Standalone,
-    applied: u64,
-) -> Result<Option<StandalonePlan>, BootError> {
-    preview(store, snapshots, rescue, Some(applied))
-}
-
-fn preview(
-    store: &dyn LogStore,
-    snapshots: &dyn SnapshotStore,
-    rescue: Standalone,
-    applied: Option<u64>,
-) -> Result<Option<StandalonePlan>, BootError> {
-    let state = state_with(store, applied)?;
+    let state = state_with(store, rescue.applied)?;
     let metadata = read_metadata(&state)?;
     if metadata.rescue_epoch > 0 && !rescue.again {
         return Ok(None);
@@ -78,7 +62,7 @@ fn preview(
 
     let (recovered, entries) = examine(store, snapshots, &state, &metadata)?;
     let plan = plan(&recovered, &entries, rescue)?;
-    check_own_data(&plan, &recovered, &state, applied)?;
+    check_own_data(&plan, &recovered, &state, rescue.applied)?;
     Ok(Some(plan))
 }
 
@@ -112,9 +96,8 @@ pub(super) fn rescue(
     store: &mut dyn LogStore,
     snapshots: &dyn SnapshotStore,
     rescue: Standalone,
-    applied: Option<u64>,
 ) -> Result<Recovered, BootError> {
-    let state = state_with(store, applied)?;
+    let state = state_with(store, rescue.applied)?;
     let metadata = read_metadata(&state)?;
     if metadata.rescue_epoch > 0 && !rescue.again {
         log::warn!(
@@ -126,62 +109,104 @@ pub(super) fn rescue(
         return restart(store, snapshots);
     }
 
-    let (mut recovered, entries) = examine(store, snapshots, &state, &metadata)?;
-    let plan = plan(&recovered, &entries, rescue)?;
-    check_own_data(&plan, &recovered, &state, applied)?;
+    let prepared = PreparedRescue::new(store, snapshots, rescue, false)?;
+    prepared.write(store, None)?;
+    Ok(prepared.recovered)
+}
 
-    let mut entries: Vec<Entry> = plan.appended.iter().map(convert::planned_entry).collect();
-    let planned = &plan.hard_state;
-    let mut hard_state = convert::hard_state(planned.term, planned.vote, planned.commit);
+/// A rescue of which nothing is written yet.
+pub(crate) struct PreparedRescue {
+    /// The member as it is after the rescue.
+    pub(crate) recovered: Recovered,
+    /// They replace the entries from their first index on.
+    pub(crate) entries: Vec<Entry>,
+    metadata: Bytes,
+}
 
-    let kept = plan.discarded.as_ref().map_or(u64::MAX, |span| span.first - 1);
-    let levels = recovered.rises.up_to(kept);
-    let continued = recovered.ids.history_at(kept);
-    let proof = RescueProof::after(recovered.rescue_proof.take(), metadata.id, continued);
-    recovered.rescue_proof = Some(proof).filter(|proof| !proof.continued.is_empty());
+impl PreparedRescue {
+    /// With `needs_entry`, the rescue appends an entry even if the plan has none.
+    pub(crate) fn new(
+        store: &dyn LogStore,
+        snapshots: &dyn SnapshotStore,
+        rescue: Standalone,
+        needs_entry: bool,
+    ) -> Result<Self, BootError> {
+        let state = state_with(store, rescue.applied)?;
+        let metadata = read_metadata(&state)?;
+        let (mut recovered, entries) = examine(store, snapshots, &state, &metadata)?;
+        let plan = plan(&recovered, &entries, rescue)?;
+        check_own_data(&plan, &recovered, &state, rescue.applied)?;
 
-    // Another copy of this directory may be rescued too, and would get the same cluster id (M11).
-    let new_history =
-        (levels.library >= HISTORY).then(|| history::entry_data(levels, recovered.nonce));
-    // The end of a log can only be discarded by an entry that replaces it.
-    let filler = (entries.is_empty() && plan.discarded.is_some()).then(|| Payload::Empty.encode());
-    if let Some(data) = new_history.or(filler) {
-        hard_state.commit += 1;
-        let index = hard_state.commit;
-        entries.push(convert::entry(index, hard_state.term, EntryType::EntryNormal, data));
+        let mut entries: Vec<Entry> = plan.appended.iter().map(convert::planned_entry).collect();
+        let planned = &plan.hard_state;
+        let mut hard_state = convert::hard_state(planned.term, planned.vote, planned.commit);
+
+        let kept = plan.discarded.as_ref().map_or(u64::MAX, |span| span.first - 1);
+        let levels = recovered.level_upgrades.up_to(kept);
+        let continued = recovered.ids.history_at(kept);
+        let proof = RescueProof::after(recovered.rescue_proof(), metadata.id, continued);
+        recovered.state.rescue_proof = Some(proof).filter(|proof| !proof.continued.is_empty());
+
+        // Another copy of this directory may be rescued too, and would get the same cluster id (M11).
+        let new_history =
+            (levels.library >= HISTORY).then(|| history::entry_data(levels, recovered.nonce));
+        // The end of a log can only be discarded by an entry that replaces it.
+        let needs_entry = needs_entry || plan.discarded.is_some();
+        let filler = (entries.is_empty() && needs_entry).then(|| Payload::Empty.encode());
+        if let Some(data) = new_history.or(filler) {
+            hard_state.commit += 1;
+            let index = hard_state.commit;
+            entries.push(convert::entry(index, hard_state.term, EntryType::EntryNormal, data));
+        }
+
+        let metadata = Metadata {
+            cluster_id: plan.cluster_id,
+            incarnation: metadata.incarnation + 1,
+            rescue_epoch: plan.epoch,
+            // The rescued member must not connect to the lost ones.
+            contacts: vec![own_member(&recovered)],
+            ..metadata
+        };
+        let record = metadata.encode_rescued(&state.metadata, recovered.rescue_proof());
+
+        let rescued = &mut recovered.state;
+        rescued.changes.append(&entries);
+        rescued.level_upgrades.append(&entries); // keeps the level upgrades in the entries that remain (L7)
+        rescued.ids.append(&entries);
+        rescued.summary.truncate(0); // it may name discarded entries, and no peer shares the earlier terms
+        rescued.last_index = hard_state.commit;
+        rescued.hard_state = hard_state;
+        rescued.cluster.set_id(plan.cluster_id);
+        rescued.incarnation = metadata.incarnation;
+        rescued.rescue_epoch = metadata.rescue_epoch;
+        rescued.contacts = metadata.contacts;
+        rescued.committed_cluster = oarlock_membership::Cluster::new(plan.cluster_id);
+        rescued.rescued = Some(plan);
+        Ok(Self { recovered, entries, metadata: record })
     }
 
-    let metadata = Metadata {
-        cluster_id: plan.cluster_id,
-        incarnation: metadata.incarnation + 1,
-        rescue_epoch: plan.epoch,
-        // The rescued member must not connect to the lost ones.
-        contacts: vec![own_member(&recovered)],
-        ..metadata
-    };
-    // In one batch, so that a crash leaves the log either of the old member or of the rescued one.
-    let batch = LogBatch {
-        metadata: Some(metadata.encode_rescued(&state.metadata, recovered.rescue_proof())),
-        entries: &entries,
-        hard_state: Some(hard_state.clone()),
-        ..LogBatch::default()
-    };
-    write(metadata.id, store, &batch)?;
-    log_rescue(&plan, hard_state.commit);
+    /// Writes one batch, so that a crash leaves the log either of the old member or of the rescued one. The mark of a
+    /// durable `snapshot` at the last entry takes the place of all entries.
+    pub(crate) fn write(
+        &self,
+        store: &mut dyn LogStore,
+        snapshot: Option<SnapshotMark>,
+    ) -> Result<(), BootError> {
+        let Self { recovered, entries, metadata } = self;
+        let batch = LogBatch {
+            metadata: Some(metadata.clone()),
+            entries: if snapshot.is_some() { &[] } else { entries },
+            install: snapshot,
+            hard_state: Some(recovered.hard_state.clone()),
+            ..LogBatch::default()
+        };
+        write(recovered.id, store, &batch)?;
 
-    recovered.changes.append(&entries);
-    recovered.rises.append(&entries); // keeps the level upgrades in the entries that remain (L7)
-    recovered.ids.append(&entries);
-    recovered.summary.truncate(0); // it may name discarded entries, and no peer shares the earlier terms
-    recovered.last_index = hard_state.commit;
-    recovered.hard_state = hard_state;
-    recovered.cluster.set_id(plan.cluster_id);
-    recovered.incarnation = metadata.incarnation;
-    recovered.rescue_epoch = metadata.rescue_epoch;
-    recovered.contacts = metadata.contacts;
-    recovered.committed_cluster = oarlock_membership::Cluster::new(plan.cluster_id);
-    recovered.rescued = Some(plan);
-    Ok(recovered)
+        if let Some(plan) = &recovered.rescued {
+            log_rescue(plan, recovered.last_index);
+        }
+        Ok(())
+    }
 }
 
 fn log_rescue(plan: &StandalonePlan, commit: u64) {

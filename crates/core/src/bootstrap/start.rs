@@ -1,16 +1,16 @@
-//! Founds a cluster, joins one, and restarts a member.
+//! Bootstraps a cluster, joins one, and restarts a member.
 
 use std::collections::BTreeMap;
 
 use oarlock_logstore::{LogBatch, LogState, LogStore, SnapshotMark, SnapshotStore, convert};
 use oarlock_membership::{ChangeRequest, Cluster, Configuration, DEFAULT_MAX_LEARNERS, Levels};
-use oarlock_wire::levels::{self, Rises};
+use oarlock_wire::levels::{self, LevelUpgrades};
 use oarlock_wire::{LogSummary, Payload, SnapshotHead, Window, is_command};
 use raft::eraftpb::{Entry, EntryType, HardState};
 
 use super::checks::{Boundaries, FoundSnapshot, check_log, find_snapshot, newest_stored};
 use super::metadata::{max_learners, rescue_proof, restoring, verdict, with_max_learners};
-use super::{BootError, Metadata, Recovered};
+use super::{BootError, BootState, Metadata, Recovered};
 use crate::log;
 use crate::log_view::{ConfChangeIndex, LoggedIds};
 use crate::util::failpoint::fail_point;
@@ -18,10 +18,11 @@ use crate::util::ids::random_id;
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::start";
 
-/// Founds a cluster as etcd's raft does in `StartNode`: conf changes 1 to n of term 1 add the founding members, and
-/// count as committed. The configuration at index 0 is empty, so a member that joins later replays the same entries,
-/// and never considers itself the only voter. If the cluster starts at a level above 0, the next entry says so (L6).
-pub(super) fn found(
+/// Bootstraps a cluster as etcd's raft does in `StartNode`: conf changes 1 to n of term 1 add the bootstrap members,
+/// and count as committed. The configuration at index 0 is empty, so a member that joins later replays the same
+/// entries, and never considers itself the only voter. If the cluster starts at a level above 0, the next entry says so
+/// (L6).
+pub(super) fn bootstrap(
     store: &mut dyn LogStore,
     snapshots: &dyn SnapshotStore,
     id: u64,
@@ -33,7 +34,7 @@ pub(super) fn found(
     let levels = cluster.levels();
     let metadata = first_metadata(id, cluster);
     let mut entries: Vec<_> =
-        cluster.founding_entries().iter().map(convert::planned_entry).collect();
+        cluster.bootstrap_entries().iter().map(convert::planned_entry).collect();
     let members = entries.len() as u64;
     debug_assert!(entries.iter().all(|entry| entry.get_entry_type() == EntryType::EntryConfChange));
     if levels != Levels::ZERO {
@@ -52,10 +53,10 @@ pub(super) fn found(
     write(id, store, &batch)?;
     log::info!(target: LOG_TARGET, "bootstrapped the {members}-member cluster {:x}", cluster.id());
 
-    let mut recovered = Recovered { hard_state, last_index, ..fresh(metadata) };
-    recovered.changes.append(&entries);
-    recovered.rises.append(&entries);
-    Ok(recovered)
+    let mut state = BootState { hard_state, last_index, ..fresh(metadata) };
+    state.changes.append(&entries);
+    state.level_upgrades.append(&entries);
+    Ok(Recovered::new(state))
 }
 
 /// Joins a cluster. Only metadata is written; everything else comes from the leader.
@@ -69,7 +70,7 @@ pub(super) fn join(
     if cluster.is_removed(id) {
         return Err(BootError::Removed { id });
     }
-    if cluster.birth(id).is_some() {
+    if cluster.directory_id(id).is_some() {
         return Err(BootError::AlreadyStarted { id });
     }
     check_self(id, cluster)?;
@@ -84,7 +85,7 @@ pub(super) fn join(
 
     let joined_levels = cluster.levels();
     let cluster = Cluster::new(cluster.id()).with_max_learners(cluster.max_learners());
-    Ok(Recovered { cluster, joined_levels, kept_max_learners, ..fresh(metadata) })
+    Ok(Recovered::new(BootState { cluster, joined_levels, kept_max_learners, ..fresh(metadata) }))
 }
 
 /// Continues from the log, in a new incarnation.
@@ -95,7 +96,7 @@ pub(super) fn restart(
     let state = store.state()?;
     let mut metadata = read_metadata(&state)?;
     if let Some(verdict) = verdict(&state.metadata) {
-        return Err(BootError::Verdict { id: metadata.id, verdict }); // a verdict outlasts a restart (M19)
+        return Err(BootError::DirectoryVerdict { id: metadata.id, verdict }); // a verdict outlasts a restart (M19)
     }
 
     let mut recovered = recover(store, snapshots, &state, &metadata, &mut drop)?;
@@ -113,7 +114,7 @@ pub(super) fn restart(
     }
 
     metadata.incarnation += 1;
-    recovered.incarnation = metadata.incarnation;
+    recovered.state.incarnation = metadata.incarnation;
     // The sync also makes durable what was only in the page cache, before raft-rs relies on it (O20).
     let record = metadata.encode_over(&state.metadata);
     write(metadata.id, store, &LogBatch { metadata: Some(record), ..LogBatch::default() })?;
@@ -166,7 +167,8 @@ pub(super) fn recover(
     let mark = head.as_ref().map(|head| head.mark.clone());
     let bounds = Boundaries::of(state, mark.as_ref())?;
 
-    let mut rises = Rises::after(head.as_ref().map_or(Levels::ZERO, |head| head.cluster.levels()));
+    let mut level_upgrades =
+        LevelUpgrades::after(head.as_ref().map_or(Levels::ZERO, |head| head.cluster.levels()));
     let mut ids = LoggedIds::default();
     ids.install(head.as_ref().and_then(|head| head.cluster.history()));
     let mut summary = head.as_ref().and_then(SnapshotHead::summary).cloned().unwrap_or_default();
@@ -181,7 +183,7 @@ pub(super) fn recover(
         summary.extend(previous_term, std::slice::from_ref(&entry));
         previous_term = entry.term;
         ids.append(std::slice::from_ref(&entry));
-        rises.append(std::slice::from_ref(&entry));
+        level_upgrades.append(std::slice::from_ref(&entry));
         on_entry(entry);
     })?;
 
@@ -202,7 +204,7 @@ pub(super) fn recover(
     let limit = kept_max_learners.or(in_head).unwrap_or(DEFAULT_MAX_LEARNERS);
     let cluster = cluster.with_max_learners(limit);
 
-    Ok(Recovered {
+    Ok(Recovered::new(BootState {
         committed_cluster: cluster_after(cluster.clone(), mark.as_ref(), library_entries),
         cluster,
         kept_max_learners,
@@ -211,11 +213,11 @@ pub(super) fn recover(
         hard_state,
         first_index: state.first_index,
         last_index: state.last_index,
-        births: head.as_ref().map_or_else(BTreeMap::new, |head| head.births.clone()),
+        directory_ids: head.as_ref().map_or_else(BTreeMap::new, |head| head.directory_ids.clone()),
         window: head.as_ref().map_or_else(Window::new, |head| head.window.clone()),
         head,
         changes,
-        rises,
+        level_upgrades,
         ids,
         summary,
         is_bare,
@@ -223,7 +225,7 @@ pub(super) fn recover(
         rescue_proof: rescue_proof(&state.metadata),
         restoring: restoring(&state.metadata),
         ..fresh(metadata.clone())
-    })
+    }))
 }
 
 /// Applies `entries` to the `cluster` of the snapshot at `mark`. Like the apply loop, it skips the refused ones.
@@ -284,8 +286,8 @@ pub(super) fn expect_empty(state: &LogState) -> Result<(), BootError> {
     }
 }
 
-/// Refuses a log that is not empty, and the snapshot that an interrupted [founding from a
-/// backup](super::found_from_backup) has left, even if it is damaged or unreadable (M3).
+/// Refuses a log that is not empty, and the snapshot that an interrupted [bootstrapping from a
+/// backup](super::bootstrap_from_backup) has left, even if it is damaged or unreadable (M3).
 fn expect_unused(store: &dyn LogStore, snapshots: &dyn SnapshotStore) -> Result<(), BootError> {
     expect_empty(&store.state()?)?;
     newest_stored(snapshots)?.map_or(Ok(()), |left| Err(BootError::Unfinished(left)))
@@ -325,8 +327,8 @@ pub(super) fn first_metadata(id: u64, cluster: &Cluster) -> Metadata {
 }
 
 /// The state of a log that has only metadata.
-pub(super) fn fresh(metadata: Metadata) -> Recovered {
-    Recovered {
+pub(super) fn fresh(metadata: Metadata) -> BootState {
+    BootState {
         id: metadata.id,
         cluster: Cluster::new(metadata.cluster_id),
         committed_cluster: Cluster::new(metadata.cluster_id),
@@ -338,13 +340,13 @@ pub(super) fn fresh(metadata: Metadata) -> Recovered {
         first_index: 1,
         last_index: 0,
         incarnation: metadata.incarnation,
-        birth: metadata.birth,
-        births: BTreeMap::new(),
+        directory_id: metadata.directory_id,
+        directory_ids: BTreeMap::new(),
         window: Window::new(),
         rescue_epoch: metadata.rescue_epoch,
         rescued: None,
         changes: ConfChangeIndex::none_through(0),
-        rises: Rises::default(),
+        level_upgrades: LevelUpgrades::default(),
         ids: LoggedIds::default(),
         summary: LogSummary::default(),
         nonce: random_id(),
@@ -354,7 +356,6 @@ pub(super) fn fresh(metadata: Metadata) -> Recovered {
         kept_max_learners: None,
         rescue_proof: None,
         restoring: 0,
-        seal: None,
         promised: metadata.promised,
     }
 }

@@ -33,7 +33,7 @@ impl Config {
                 shared_passes defer_commit_notices join_by_snapshot learners_trail_leader wait_for_founders;
             lower max_request_bytes;
             free snapshot_count snapshot_bytes small_state_bytes snapshot_catchup_entries snapshot_catchup_bytes
-                restore_log_bytes max_apply_bytes max_apply_backlog max_unsynced_bytes max_learners
+                restore_log_bytes max_apply_bytes max_apply_backlog max_unsynced_bytes max_learners founding_delay
         }
         next.validate()
     }

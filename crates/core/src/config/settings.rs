@@ -39,6 +39,7 @@ pub struct Settings {
     pub join_by_snapshot: bool,
     pub learners_trail_leader: bool,
     pub wait_for_founders: Option<bool>,
+    pub founding_delay: Duration,
     pub sync_commits_of: Option<fn(&[u8]) -> bool>,
     pub frees_space: Option<fn(&[u8]) -> bool>,
     pub request_timeout: Option<Duration>,

@@ -48,9 +48,8 @@ impl Core {
     /// The index up to which entries are no longer needed, because the newest snapshot covers them. Of the covered
     /// entries, it keeps [`Config::snapshot_catchup_entries`](crate::Config::snapshot_catchup_entries), and everything
     /// after `sent`, the oldest snapshot that is being sent. 0 if all are needed.
-    #[doc(alias = "compaction_index")]
     #[must_use]
-    pub fn superseded(&self, sent: Option<u64>) -> u64 {
+    pub fn compaction_index(&self, sent: Option<u64>) -> u64 {
         let index = self.snapshot_index().saturating_sub(self.catch_up);
         sent.map_or(index, |sent| index.min(sent))
     }

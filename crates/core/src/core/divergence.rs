@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oarlock_logstore::LogError;
 use oarlock_membership::History;
-use oarlock_wire::{HelloExtension, LogSummary, Refused, SnapshotHead};
+use oarlock_wire::{Hello, LogSummary, Refused, SnapshotHead};
 use raft::StateRole;
 use raft::eraftpb::{Entry, Message, MessageType};
 
@@ -77,20 +77,14 @@ impl Core {
         self.summaries.as_ref().map(|summaries| &summaries.own)
     }
 
-    /// Replaces what is known about the log of `peer` by the summary in its hello from `term`.
-    pub(super) fn note_summary(
-        &mut self,
-        peer: u64,
-        term: u64,
-        hello: &HelloExtension,
-        summary: Option<LogSummary>,
-    ) {
+    /// Replaces what is known about the log of `peer` by the summary in its hello.
+    pub(super) fn note_summary(&mut self, peer: u64, hello: &Hello) {
         let Some(Summaries { peers, peer_commit, disputes, .. }) = self.summaries.as_deref_mut()
         else {
             return;
         };
 
-        match peers.get(&peer).zip(summary.as_ref()) {
+        match peers.get(&peer).zip(hello.summary.as_ref()) {
             Some((known, new)) if known.summary.id == new.id => {
                 if known.summary.commit > new.commit {
                     return; // handshakes run in parallel
@@ -103,9 +97,9 @@ impl Core {
 
         peers.retain(|id, _| *id != peer && !self.removed_members.contains(id));
         if hello.is_settled
-            && let Some((summary, history)) = summary.zip(hello.history)
+            && let Some((summary, history)) = hello.summary.clone().zip(hello.history)
         {
-            peers.insert(peer, PeerLog { summary, history, term });
+            peers.insert(peer, PeerLog { summary, history, term: hello.term });
         }
 
         disputes.retain(|id, _| peers.contains_key(id));

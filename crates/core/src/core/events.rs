@@ -10,8 +10,8 @@ impl Core {
     /// The next [`Event`]; `None` if there is none at the moment.
     #[must_use = "an event is returned once"]
     pub fn poll_event(&mut self) -> Option<Event> {
-        if let Some(wish) = self.next_snapshot_wish() {
-            self.events.push_back(Event::SnapshotWanted(wish));
+        if let Some(wanted) = self.next_wanted_snapshot() {
+            self.events.push_back(Event::SnapshotWanted(wanted));
         }
         self.events.pop_front()
     }

@@ -39,23 +39,27 @@ impl Core {
     /// The data directory ids in the whole log, by member (M1).
     #[doc(hidden)]
     #[must_use]
-    pub fn known_births(&self) -> BTreeMap<u64, u64> {
-        self.births.clone().into_iter().chain(self.ids.births.iter().copied()).collect()
+    pub fn known_directory_ids(&self) -> BTreeMap<u64, u64> {
+        self.directory_ids
+            .clone()
+            .into_iter()
+            .chain(self.ids.directory_ids.iter().copied())
+            .collect()
     }
 
-    /// The [known](Self::known_births) data directory ids whose entries are not applied yet.
+    /// The [known](Self::known_directory_ids) data directory ids whose entries are not applied yet.
     #[doc(hidden)]
     #[must_use]
-    pub fn unapplied_births(&self) -> &[(u64, u64)] {
-        &self.ids.births
+    pub fn unapplied_directory_ids(&self) -> &[(u64, u64)] {
+        &self.ids.directory_ids
     }
 
     /// Whether this member has yet to reach its own addition. A rescue before that may have begun another history.
     fn is_joining(&self) -> bool {
         let id = self.id();
         !self.present
-            && !self.births.contains_key(&id)
-            && self.ids.births.iter().all(|(member, _)| *member != id)
+            && !self.directory_ids.contains_key(&id)
+            && self.ids.directory_ids.iter().all(|(member, _)| *member != id)
     }
 
     /// Whether the log has a history id that may still be overwritten. Proposals wait meanwhile. So a proposal after

@@ -147,7 +147,7 @@ impl Lease {
         self.bound
     }
 
-    const fn is_bound(&self) -> bool {
+    const fn holds_vote_promise(&self) -> bool {
         self.bound > 0
     }
 
@@ -156,7 +156,7 @@ impl Lease {
     pub(super) fn keep_promise(&mut self, message: &Message, term: u64) -> Result<(), StepError> {
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-                if self.is_bound() && message.context[..] != *CAMPAIGN_TRANSFER =>
+                if self.holds_vote_promise() && message.context[..] != *CAMPAIGN_TRANSFER =>
             {
                 Err(Refused::NotNow("the leader was promised that nobody else gets a vote").into())
             }
@@ -275,14 +275,13 @@ impl Core {
 
     /// Whether a promise to a leader is in force: this node votes for no other node and does not campaign. Meanwhile
     /// ticks must not be skipped ahead, because the promise is counted in ticks.
-    #[doc(alias = "holds_vote_promise")]
     #[must_use]
-    pub const fn is_bound(&self) -> bool {
-        self.lease.is_bound()
+    pub const fn holds_vote_promise(&self) -> bool {
+        self.lease.holds_vote_promise()
     }
 
     pub(super) fn must_not_campaign(&self) -> bool {
-        self.is_bound()
+        self.holds_vote_promise()
     }
 
     /// The index for a linearizable read, if this node holds a lease. `None` if the read needs a round
@@ -307,7 +306,7 @@ impl Core {
     fn lease_conditions(&self) -> Option<LeaseConditions> {
         let raft = &self.raw.raft;
         let may_have_lease = raft.state == StateRole::Leader
-            && self.is_driven()
+            && self.is_participating()
             && raft.term != self.lease.transfer
             && !raft.has_pending_conf()
             && !self.configuration.is_joint();

@@ -103,17 +103,17 @@ impl Core {
         update: &AttributeUpdate,
     ) -> MembersApplied {
         let mut cluster = Cluster::clone(&self.cluster);
-        let updated = if let AttributeUpdate::Publish { member, name, client_urls, birth } = update
-        {
-            self.ids.births.retain(|logged| *logged != (*member, *birth));
-            let updated = cluster.update_attributes(*member, name, client_urls);
-            if updated.is_ok() && *birth != 0 {
-                self.births.insert(*member, *birth);
-            }
-            updated
-        } else {
-            update.apply_to(&mut cluster)
-        };
+        let updated =
+            if let AttributeUpdate::Publish { member, name, client_urls, directory_id } = update {
+                self.ids.directory_ids.retain(|logged| *logged != (*member, *directory_id));
+                let updated = cluster.update_attributes(*member, name, client_urls);
+                if updated.is_ok() && *directory_id != 0 {
+                    self.directory_ids.insert(*member, *directory_id);
+                }
+                updated
+            } else {
+                update.apply_to(&mut cluster)
+            };
 
         let changed = updated.is_ok();
         let result = match updated {
@@ -146,10 +146,12 @@ impl Core {
         self.changes.applied = self.changes.applied.max(mark.index);
         self.ids.restore(head.cluster.history());
         let head = head.inherit_max_learners(&self.cluster);
-        self.rises.restore(head.cluster.levels());
+        self.level_upgrades.restore(head.cluster.levels());
         self.cluster = Arc::new(head.cluster);
-        self.births = head.births;
-        self.ids.births.retain(|(member, birth)| self.births.get(member) != Some(birth));
+        self.directory_ids = head.directory_ids;
+        self.ids
+            .directory_ids
+            .retain(|(member, directory_id)| self.directory_ids.get(member) != Some(directory_id));
 
         let record = convert::conf_state_to_record(&mark.conf_state);
         match Configuration::from_conf_state(&record) {
@@ -196,9 +198,8 @@ impl Core {
     /// lost. raft-rs would repeat the commit index in heartbeats, but must not tick on a leader that is no member. So
     /// these heartbeats are created here, for the members known to have the removal in their log. For others they would
     /// only delay an election. Members that have applied the removal ignore them.
-    #[doc(alias = "final_heartbeats")]
     #[must_use = "the transport sends them"]
-    pub fn last_words(&self) -> Vec<Message> {
+    pub fn final_heartbeats(&self) -> Vec<Message> {
         if !self.removed {
             return Vec::new();
         }
@@ -227,7 +228,7 @@ impl Core {
         MembersApplied {
             cluster: Arc::clone(&self.cluster),
             conf_state: self.conf_state(),
-            births: self.births.clone(),
+            directory_ids: self.directory_ids.clone(),
             changed,
         }
     }
@@ -311,6 +312,7 @@ mod tests {
             let member = Member { id, peer_urls: urls, ..Member::default() };
             cluster.apply(&Change::AddVoter(member)).expect("new");
         }
+
         cluster.apply(&Change::Remove(3)).expect("a member");
         let of = |voters: &[u64]| {
             let record = convert::conf_state_to_record(&(voters.to_vec(), vec![]).into());

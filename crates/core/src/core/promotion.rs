@@ -16,7 +16,7 @@ use super::proposals::entry_of;
 pub(crate) const READY_PERCENT: u64 = 90;
 
 /// Whether a learner that holds the log up to `matched` has caught up with a leader that holds it up to `last`.
-pub fn has_caught_up(matched: u64, last: u64) -> bool {
+fn has_caught_up(matched: u64, last: u64) -> bool {
     u128::from(matched) * 100 >= u128::from(last) * u128::from(READY_PERCENT)
 }
 

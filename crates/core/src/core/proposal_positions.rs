@@ -163,11 +163,13 @@ mod tests {
         assert!(positions.positions.len() < 3000, "{} are kept", positions.positions.len());
         assert!(positions.remove(2999..=2999).next().is_none());
         assert_eq!(sequences(positions.remove(0..=3002)), [3001, 3002]);
+
         for n in 3003..=4000 {
             positions.forget(forward(n).id);
         }
         assert!(positions.remove(0..=4000).next().is_none());
         assert!(positions.is_empty());
+
         // Forgetting proposals without a position leaves nothing behind.
         positions.insert(position(5000, 5000));
         for n in 0..4 * ProposalPositions::MIN_SWEEP as u64 {

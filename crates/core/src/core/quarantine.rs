@@ -1,12 +1,12 @@
 //! Takes a member out of its cluster if its log has lost entries (M1), or has diverged from the leader's (M20).
 
-use oarlock_wire::{HelloExtension, LogSummary, Refused};
+use oarlock_wire::{Hello, Refused};
 use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
 use crate::Quarantine;
 use crate::effects::Event;
-use crate::error::Verdict;
+use crate::error::DirectoryVerdict;
 
 /// A leader's record of how far another member has acknowledged its log.
 #[derive(Clone, Copy, Debug)]
@@ -50,28 +50,23 @@ impl Core {
         self.check_acknowledged(Acknowledged { term, index, commit }, Evidence::None);
     }
 
-    /// The admitted hello of `peer` from `term`, before any message of its connection. It shows whether the two logs
+    /// The admitted hello of `peer`, before any message of its connection. It shows whether the two logs
     /// have diverged, and whether this one has [lost entries](Self::handle_acknowledged).
     #[doc(hidden)]
-    pub fn handle_hello(
-        &mut self,
-        peer: u64,
-        term: u64,
-        hello: &HelloExtension,
-        summary: Option<LogSummary>,
-    ) {
-        let knows_directory = hello.receiver_birth == self.birth;
+    pub fn handle_hello(&mut self, peer: u64, hello: &Hello) {
+        let knows_directory = hello.receiver_directory_id == self.directory_id;
         if !self.history().is_settled {
             *self.knows_directory.entry(peer).or_insert(true) &= knows_directory;
         }
 
-        self.note_summary(peer, term, hello, summary);
+        self.note_summary(peer, hello);
         if self.is_disputed(peer) && self.has_majority_without(peer) {
             return; // a leader of the other side has not stepped down yet
         }
 
         let has_same_history = hello.is_settled && hello.history == self.ids.history();
-        let remembered = Acknowledged { term, index: hello.acknowledged, commit: hello.commit };
+        let remembered =
+            Acknowledged { term: hello.term, index: hello.acknowledged, commit: hello.commit };
         self.check_acknowledged(remembered, self.evidence(peer, has_same_history, knows_directory));
     }
 
@@ -99,7 +94,7 @@ impl Core {
 
         let certain = remembered.must_reach(self.raw.raft.term);
         let last_index = self.pipeline.synced_index();
-        if self.is_driven() && last_index < certain {
+        if self.is_participating() && last_index < certain {
             self.note_lost_entries(certain, last_index, evidence);
         }
     }
@@ -111,7 +106,7 @@ impl Core {
         last_index: u64,
         evidence: Evidence,
     ) {
-        let lost = |may_hold_only_copy| Verdict::LostEntries {
+        let lost = |may_hold_only_copy| DirectoryVerdict::LostEntries {
             acknowledged,
             last_index,
             may_hold_only_copy,
@@ -124,7 +119,7 @@ impl Core {
             }
             Evidence::History { .. } => Some(lost(false)),
             // No summaries were compared, so a log with which this member has run may have diverged too.
-            Evidence::Directory => Some(lost(self.known_births().contains_key(&self.id()))),
+            Evidence::Directory => Some(lost(self.known_directory_ids().contains_key(&self.id()))),
         };
         self.quarantine(Quarantine { commit: acknowledged, last_index, verdict });
     }
@@ -132,7 +127,7 @@ impl Core {
     pub(super) fn note_divergence(&mut self) {
         let commit = self.raw.raft.raft_log.committed;
         let (_, last_index) = self.log_bounds();
-        let verdict = Some(Verdict::Diverged { commit });
+        let verdict = Some(DirectoryVerdict::Diverged { commit });
         self.quarantine(Quarantine { commit, last_index, verdict });
     }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use oarlock_membership::{Cluster, Levels};
 use oarlock_transport::{PeerInfo, Refusal};
-use oarlock_wire::levels::{self, Gate, Readable};
-use oarlock_wire::{Abilities, Hello, HelloExtension, LogSummary, WireError};
+use oarlock_wire::levels::{self, LevelGate};
+use oarlock_wire::{Hello, LogSummary};
 
 use crate::bootstrap::Recovered;
 use crate::core::{Acknowledged, Core};
@@ -15,6 +15,10 @@ use crate::{Config, Role, StartError, Vitals};
 
 const REMEDY: &str = "remove this member and add it as a new one; move its data directory aside, and delete that \
     only once the cluster is known to have its data";
+
+const NO_CURRENT_HELLO: &str = "the refused member runs preview 1: upgrade the cluster through commit 4602a063, or \
+    stop all members before you start this version; if it runs a later one, its transport does not pass the result \
+    of `Handler::hello` on";
 
 /// The levels that this program reads, with a state machine that reads up to `machine_level`.
 pub const fn supported_levels(machine_level: u32) -> Levels {
@@ -29,21 +33,15 @@ pub fn level_gate(
     reads: Levels,
     config: &Config,
     recovered: &Recovered,
-) -> Result<Gate, StartError> {
-    let rises = &recovered.rises;
-    let needed = rises.in_log();
+) -> Result<LevelGate, StartError> {
+    let level_upgrades = &recovered.level_upgrades;
+    let needed = level_upgrades.in_log();
     if !reads.covers(needed) {
         return Err(StartError::Level { needed, reads }); // this program cannot read the log (L4)
     }
 
-    let cap = match config.max_levels {
-        Some(cap) => cap,
-        None if config.max_learners.is_some() => Levels::ALL,
-        None if reads.machine > 0 || !config.comparison_interval.is_zero() => Levels::ALL,
-        // The default keeps a rollback possible, but a joined cluster cannot go back below its levels.
-        None => recovered.joined_levels,
-    };
-    Ok(Gate::new(reads.lower(cap).higher(needed), rises.clone()))
+    let cap = config.max_levels.unwrap_or(Levels::ALL);
+    Ok(LevelGate::new(reads.lower(cap).higher(needed), level_upgrades.clone()))
 }
 
 /// The state of this node that goes into its hello to a peer.
@@ -52,8 +50,8 @@ pub struct LocalNode<'a> {
     /// The member id of this node.
     pub id: u64,
     /// The id of its data directory.
-    pub birth: u64,
-    /// See [`HelloExtension::start_nonce`].
+    pub directory_id: u64,
+    /// See [`Hello::start_nonce`].
     pub start_nonce: u64,
     /// Its term and its commit index.
     pub vitals: Vitals,
@@ -70,7 +68,7 @@ pub struct LocalNode<'a> {
     /// The term in which the peers acknowledged `matched`.
     pub matched_term: u64,
     /// The data directory ids in the whole log, by member.
-    pub births: &'a BTreeMap<u64, u64>,
+    pub directory_ids: &'a BTreeMap<u64, u64>,
 }
 
 impl LocalNode<'_> {
@@ -79,40 +77,27 @@ impl LocalNode<'_> {
     pub fn hello(&self, peer: u64, levels: Levels) -> Bytes {
         let term = self.vitals.term;
         let acknowledged = self.matched.get(&peer).filter(|_| self.matched_term == term);
-        let acknowledged = acknowledged.copied().unwrap_or(0);
-        let receiver_birth = self.births.get(&peer);
-        let max_learners = Some(self.cluster.max_learners());
-        let extension = HelloExtension {
+        let own = self.cluster.member(self.id);
+
+        let hello = Hello {
+            directory_id: self.directory_id,
+            // While a snapshot replaces the log, the durable index falls back, and the commit index is the snapshot's.
+            last_index: self.durable.max(self.vitals.commit),
+            term,
+            peer_urls: own.map(|own| own.peer_urls.clone()).unwrap_or_default(),
+            library_level: levels.library,
+            machine_level: levels.machine,
             start_nonce: self.start_nonce,
-            acknowledged,
+            acknowledged: acknowledged.copied().unwrap_or(0),
             commit: self.history.commit,
-            max_learners,
+            reads_questions: true,
+            max_learners: Some(self.cluster.max_learners()),
             history: self.history.history,
             is_settled: self.history.is_settled,
-            receiver_birth: receiver_birth.copied().unwrap_or(0),
+            summary: self.summary.filter(|_| self.history.is_settled).cloned(),
+            receiver_directory_id: self.directory_ids.get(&peer).copied().unwrap_or(0),
         };
-
-        let own = self.cluster.member(self.id);
-        let peer_urls = own.map(|own| own.peer_urls.clone()).unwrap_or_default();
-        // While a snapshot replaces the log, the durable index falls back, and the commit index is the snapshot's.
-        let last_index = self.durable.max(self.vitals.commit);
-        let mut hello = Hello { birth: self.birth, last_index, term, peer_urls };
-
-        let bytes = self.encode(&hello, &extension, levels);
-        if bytes.len() <= Hello::MAX {
-            return bytes;
-        }
-        hello.peer_urls.clear();
-        self.encode(&hello, &extension, levels)
-    }
-
-    fn encode(&self, hello: &Hello, extension: &HelloExtension, levels: Levels) -> Bytes {
-        let bytes = extension.add_to(&Readable::add_to(hello, levels));
-        let bytes = Abilities::all().add_to(&bytes);
-        match self.summary {
-            Some(summary) if self.history.is_settled => summary.add_to(&bytes),
-            _ => bytes,
-        }
+        hello.encode()
     }
 }
 
@@ -122,15 +107,11 @@ pub struct KnownPeer {
     /// Whether the peer was removed, and no half of the configuration needs it.
     pub is_removed: bool,
     /// The data directory id that it has published.
-    pub birth: Option<u64>,
+    pub directory_id: Option<u64>,
     /// The last index that the peer has acknowledged to this leader.
     pub acknowledged: Option<Acknowledged>,
     /// The history of this node, which the peer has to share.
     pub history: HistoryState,
-}
-
-fn unreadable(error: &WireError) -> Refusal {
-    Refusal::Protocol { reason: error.to_string() }
 }
 
 /// Checks the identity of a peer, and whether its log has lost entries. `may_have_grown` says whether this start of the
@@ -138,18 +119,24 @@ fn unreadable(error: &WireError) -> Refusal {
 pub fn check_hello(
     hello: &Bytes,
     known: KnownPeer,
-    may_have_grown: impl FnOnce(&HelloExtension) -> bool,
-) -> Result<(Hello, HelloExtension), Refusal> {
-    let extension = HelloExtension::of(hello.clone()).map_err(|error| unreadable(&error))?;
-    let hello = Hello::decode(hello.clone()).map_err(|error| unreadable(&error))?;
+    may_have_grown: impl FnOnce(&Hello) -> bool,
+) -> Result<Hello, Refusal> {
+    let hello = Hello::decode(hello.clone())
+        .map_err(|error| Refusal::Protocol { reason: error.to_string() })?;
+    if !hello.reads_questions {
+        return Err(Refusal::rejected(NO_CURRENT_HELLO));
+    }
 
-    if known.birth.is_some_and(|birth| hello.birth != 0 && hello.birth != birth) {
+    if known
+        .directory_id
+        .is_some_and(|directory_id| hello.directory_id != 0 && hello.directory_id != directory_id)
+    {
         return Err(Refusal::rejected(format!(
             "the data directory is not the one that was started: {REMEDY}"
         )));
     }
 
-    let HelloExtension { history, is_settled, commit, .. } = extension;
+    let Hello { history, is_settled, commit, .. } = hello;
     let theirs = HistoryState { history, is_settled, commit };
     // A removal ends the peer, so it counts only within the peer's own history (M14).
     let is_foreign_removal = known.is_removed && is_settled && history != known.history.history;
@@ -168,14 +155,14 @@ pub fn check_hello(
     }
     if let Some(matched) = known.acknowledged.map(|known| known.must_reach(hello.term))
         && hello.last_index < matched
-        && !may_have_grown(&extension)
+        && !may_have_grown(&hello)
     {
         let last = hello.last_index;
         return Err(Refusal::rejected(format!(
             "the log ends at {last}, it had acknowledged {matched}: {REMEDY}"
         )));
     }
-    Ok((hello, extension))
+    Ok(hello)
 }
 
 fn history_name(state: HistoryState) -> String {
@@ -183,7 +170,7 @@ fn history_name(state: HistoryState) -> String {
 }
 
 /// Refuses a peer that would apply the same changes of the members with other results.
-pub fn check_max_learners(peer: &HelloExtension, cluster: &Cluster) -> Result<(), Refusal> {
+pub fn check_max_learners(peer: &Hello, cluster: &Cluster) -> Result<(), Refusal> {
     let ours = cluster.max_learners();
     match peer.max_learners {
         Some(theirs) if theirs != ours => Err(Refusal::rejected(format!(
@@ -196,8 +183,12 @@ pub fn check_max_learners(peer: &HelloExtension, cluster: &Cluster) -> Result<()
 
 /// Checks whether a peer can read this log. Call it last, so that the levels of a peer are recorded only after its
 /// identity was checked.
-pub fn check_levels(peer: &PeerInfo, is_member: bool, gate: &mut Gate) -> Result<(), Refusal> {
-    let reads = Readable::of(peer.hello.clone()).map_err(|error| unreadable(&error))?;
+pub fn check_levels(
+    peer: &PeerInfo,
+    reads: Levels,
+    is_member: bool,
+    gate: &mut LevelGate,
+) -> Result<(), Refusal> {
     if !gate.has_room_for(peer.id, is_member) {
         return Err(Refusal::Busy);
     }
@@ -228,7 +219,7 @@ mod tests {
             let vitals = Vitals { term: 2, commit, ..Vitals::default() };
             let own = LocalNode {
                 id: 2,
-                birth: 1,
+                directory_id: 1,
                 start_nonce: 1,
                 vitals,
                 history: HistoryState::default(),
@@ -237,7 +228,7 @@ mod tests {
                 cluster,
                 matched,
                 matched_term: 0,
-                births: &BTreeMap::new(),
+                directory_ids: &BTreeMap::new(),
             };
             check_hello(
                 &own.hello(1, Levels::ZERO),

@@ -3,44 +3,45 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oarlock_membership::{Cluster, Levels, Member, quorum};
-use oarlock_wire::levels::{Gate, HISTORY};
+use oarlock_wire::levels::{HISTORY, LevelGate};
 
 use crate::{Config, Core};
 
 /// The levels that an [absent founder](absent_founders) is assumed to read: those of the last release without history
 /// ids, unless the founder has reported lower ones.
-pub fn absent_founder_reads(gate: &Gate, id: u64) -> Levels {
+pub fn absent_founder_reads(gate: &LevelGate, id: u64) -> Levels {
     gate.reads(id).unwrap_or(Levels::ALL).lower(Levels::new(HISTORY - 1, u32::MAX))
 }
 
 /// Whether it is worth calling [`raise`].
 pub fn may_raise(core: &Core) -> bool {
-    core.could_rise() || core.could_begin_history()
+    core.could_upgrade_levels() || core.could_begin_history()
 }
 
 /// Appends the entry that raises the levels to those that all members read, if these are higher, and returns them.
 pub fn raise(
     core: &mut Core,
-    gate: &mut Gate,
+    gate: &mut LevelGate,
     config: &Config,
     is_connected: impl Fn(u64) -> bool,
 ) -> Option<Levels> {
-    if gate.rises().in_log().covers(gate.own()) {
+    if gate.level_upgrades().in_log().covers(gate.own()) {
         return None;
     }
 
-    let births = core.known_births();
-    let absent =
-        absent_founders(config, core.cluster(), &births, |id| id == core.id() || is_connected(id));
+    let directory_ids = core.known_directory_ids();
+    let absent = absent_founders(config, core.cluster(), &directory_ids, |id| {
+        id == core.id() || is_connected(id)
+    });
     let cap =
         absent.iter().map(|id| absent_founder_reads(gate, *id)).fold(Levels::ALL, Levels::lower);
 
     let members = &core.configuration().ids() - &absent;
-    let now = core.rises().in_log();
-    let to = gate.rise(core.id(), &members, is_connected)?.lower(cap).higher(now);
+    let now = core.level_upgrades().in_log();
+    let to = gate.propose_upgrade(core.id(), &members, is_connected)?.lower(cap).higher(now);
 
-    let has_risen = to != now && to.library > 0 && core.handle_rise(to);
-    gate.follow(core.rises());
+    let has_risen = to != now && to.library > 0 && core.handle_level_upgrade(to);
+    gate.follow(core.level_upgrades());
     has_risen.then_some(to)
 }
 
@@ -49,7 +50,7 @@ pub fn raise(
 pub fn absent_founders(
     config: &Config,
     cluster: &Cluster,
-    births: &BTreeMap<u64, u64>,
+    directory_ids: &BTreeMap<u64, u64>,
     is_present: impl Fn(u64) -> bool,
 ) -> BTreeSet<u64> {
     if config.wait_for_founders != Some(false) {
@@ -57,7 +58,7 @@ pub fn absent_founders(
     }
 
     let voters = cluster.voters();
-    let unpublished = voters.clone().filter(|voter| is_unpublished_founder(voter, births));
+    let unpublished = voters.clone().filter(|voter| is_unpublished_founder(voter, directory_ids));
     let absent: BTreeSet<_> =
         unpublished.map(|voter| voter.id).filter(|id| !is_present(*id)).collect();
 
@@ -65,7 +66,7 @@ pub fn absent_founders(
     if quorum::is_majority(voters - absent.len(), voters) { absent } else { BTreeSet::new() }
 }
 
-fn is_unpublished_founder(voter: &Member, births: &BTreeMap<u64, u64>) -> bool {
-    let has_published = births.contains_key(&voter.id) || !voter.client_urls.is_empty();
+fn is_unpublished_founder(voter: &Member, directory_ids: &BTreeMap<u64, u64>) -> bool {
+    let has_published = directory_ids.contains_key(&voter.id) || !voter.client_urls.is_empty();
     !voter.name.is_empty() && !has_published
 }

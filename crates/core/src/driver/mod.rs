@@ -11,15 +11,16 @@ pub mod peer_discovery;
 pub mod publish;
 pub mod ready_loop;
 pub mod replay;
+pub mod rescue;
 pub mod snapshot;
 pub mod stall;
 pub mod ticker;
 
 pub use crate::config::Settings;
-pub use crate::core::{Acknowledged, Hold, has_caught_up};
+pub use crate::core::{Acknowledged, Hold};
 pub use crate::effects::entry_bytes;
 pub use crate::log_view::HistoryState;
-pub use crate::report::comparison::{COMPARISON_LEVEL, Fingerprints};
+pub use crate::report::comparison::{COMPARISON_LEVEL, Fingerprints, Hashes};
 pub use crate::report::observer::Counters;
 pub use crate::report::subscription::{Subscribers, after};
 pub use crate::util::retry_timeout::RetryTimeout;

@@ -20,8 +20,8 @@ pub struct PeerDiscovery {
 }
 
 impl PeerDiscovery {
-    /// Returns whether to ask now.
-    pub fn is_due(&mut self, has_leader: bool, timeout: Duration, now: Instant) -> bool {
+    /// Returns whether to ask now, and sets the time of the next round.
+    pub fn poll_due(&mut self, has_leader: bool, timeout: Duration, now: Instant) -> bool {
         if has_leader {
             self.due = None;
             return false;
@@ -64,7 +64,7 @@ mod tests {
         let (mut discovery, start, timeout) =
             (PeerDiscovery::default(), Instant::now(), Duration::from_secs(1));
         let mut asked = |has_leader, secs| {
-            discovery.is_due(has_leader, timeout, start + Duration::from_secs(secs))
+            discovery.poll_due(has_leader, timeout, start + Duration::from_secs(secs))
         };
         assert_eq!(
             [0, 1, 2, 3, 6, 7].map(|at| asked(false, at)),

@@ -15,10 +15,10 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    /// The update that publishes these attributes, with `birth` as the id of the data directory.
-    pub fn update(self, member: u64, birth: u64) -> AttributeUpdate {
+    /// The update that publishes these attributes, with `directory_id` as the id of the data directory.
+    pub fn update(self, member: u64, directory_id: u64) -> AttributeUpdate {
         let Self { name, client_urls } = self;
-        AttributeUpdate::Publish { member, name, client_urls, birth }
+        AttributeUpdate::Publish { member, name, client_urls, directory_id }
     }
 
     /// The update that `member` still has to publish: `wanted`, or else its known attributes, with the id of its data
@@ -26,13 +26,13 @@ impl Attributes {
     pub fn unpublished(
         wanted: Option<Self>,
         member: &Member,
-        birth: u64,
+        directory_id: u64,
         core: &Core,
     ) -> Option<AttributeUpdate> {
         let wanted = wanted.unwrap_or_else(|| Self::known(member));
-        let born = core.births().get(&member.id) == Some(&birth);
+        let has_directory = core.directory_ids().get(&member.id) == Some(&directory_id);
         let is_known = member.name == wanted.name && member.client_urls == wanted.client_urls;
-        (!born || !is_known).then(|| wanted.update(member.id, birth))
+        (!has_directory || !is_known).then(|| wanted.update(member.id, directory_id))
     }
 
     /// The known attributes of a member whose owner publishes none. A member without a name gets its id as the name,

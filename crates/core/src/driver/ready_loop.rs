@@ -120,7 +120,8 @@ fn carry_out<D: Driver>(driver: &mut D, mut effects: Effects) -> Result<(), D::E
         driver.reads_confirmed(reads);
     }
 
-    hand_to_apply(driver, apply.entries); // before the messages, because callers wait for these entries
+    // Callers wait for these entries, and an earlier write has made them durable (O3).
+    hand_to_apply(driver, apply.entries);
     if !now.messages.is_empty() {
         fail_point!("raftBeforeLeaderSend", id);
         driver.send_early(now.messages); // only a leader sends before its write (O4)

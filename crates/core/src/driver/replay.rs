@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use oarlock_logstore::{LogStore, SnapshotStore};
+use oarlock_logstore::{LogReader, LogStore, SnapshotStore};
 use oarlock_membership::{Cluster, UncommittedTail};
+use oarlock_wire::SnapshotHead;
 use raft::eraftpb::Entry;
 
 use super::apply::{Action, Applier, Machine, Step};
 use super::handshake::supported_levels;
 use super::snapshot::open_snapshot;
-use crate::bootstrap::{BootError, inspect};
+use crate::bootstrap::{BootError, Recovered, inspect};
 use crate::{Config, Core, NodeError, StartError, StateMachine};
 
 /// Bytes of the log that are read and applied at a time.
@@ -70,7 +71,18 @@ pub fn replay<S: StateMachine>(
     tail: UncommittedTail,
 ) -> Result<Replayed<S>, ReplayError> {
     let recovered = inspect(store, snapshots)?;
-    let reader = store.reader();
+    replay_recovered(&recovered, &store.reader(), snapshots, state, tail)
+        .map(|(replayed, _)| replayed)
+}
+
+/// As [`replay`], for a log that has been checked. Also returns the head for a snapshot of the state.
+pub(super) fn replay_recovered<S: StateMachine>(
+    recovered: &Recovered,
+    reader: &Arc<dyn LogReader>,
+    snapshots: &dyn SnapshotStore,
+    state: S,
+    tail: UncommittedTail,
+) -> Result<(Replayed<S>, SnapshotHead), ReplayError> {
     let commit_index = recovered.hard_state.commit;
     let last_index = recovered.last_index;
     let end = if tail == UncommittedTail::Keep { last_index } else { commit_index };
@@ -82,10 +94,10 @@ pub fn replay<S: StateMachine>(
     }
 
     // The core decides which changes of the members take effect. It gets no tick and no message.
-    let view = recovered.view(Arc::clone(&reader), 0).map_err(StartError::Log)?;
-    let mut core = Core::new(&Config::new(), &recovered, view)?;
+    let view = recovered.view(Arc::clone(reader), 0).map_err(StartError::Log)?;
+    let mut core = Core::new(&Config::new(), recovered, view)?;
     let contained = recovered.trusted_index(state.applied_index())?;
-    let mut applier = Applier::new(&core, &recovered, contained, reads);
+    let mut applier = Applier::new(&core, recovered, contained, reads);
     let mut machine = Machine::new(state, needed.machine);
 
     if let Some(id) = recovered.snapshot_id().filter(|id| id.index > contained) {
@@ -105,7 +117,7 @@ pub fn replay<S: StateMachine>(
     } else {
         reader.term(last_index).map_err(NodeError::Log)?
     };
-    Ok(Replayed {
+    let replayed = Replayed {
         state: machine.state,
         id: recovered.id,
         cluster: Arc::clone(&applier.members().cluster),
@@ -114,7 +126,8 @@ pub fn replay<S: StateMachine>(
         commit_index,
         last_index,
         last_term,
-    })
+    };
+    Ok((replayed, applier.head()))
 }
 
 /// Applies `entries` as one batch of the state machine.

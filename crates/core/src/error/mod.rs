@@ -16,4 +16,4 @@ mod unwelcome;
 pub use unwelcome::Unwelcome;
 
 mod verdict;
-pub use verdict::Verdict;
+pub use verdict::DirectoryVerdict;

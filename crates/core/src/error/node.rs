@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use oarlock_logstore::{LogError, SnapshotError, SnapshotId};
 use oarlock_membership::Levels;
+use oarlock_wire::SnapshotHeadError;
 
 use super::Unwelcome;
 use crate::util::chain::Chain;
@@ -24,8 +25,13 @@ pub enum StartError {
     #[error("the snapshot cannot be opened")]
     Snapshot(#[from] SnapshotError),
     /// The snapshot's head does not decode.
-    #[error("the snapshot's head is damaged: {0}")]
-    SnapshotHead(String),
+    #[error("the head of snapshot {id} is damaged")]
+    SnapshotHead {
+        /// The snapshot.
+        id: SnapshotId,
+        /// The fault of its head.
+        source: SnapshotHeadError,
+    },
     /// The state machine did not accept the snapshot.
     #[error("the state machine refused the snapshot")]
     Restore(#[source] RestoreError),
@@ -57,8 +63,7 @@ pub enum StartError {
     /// The recovered state does not belong to this log: it is from another log, or the log was booted or written since.
     /// For each start, boot the log that the node is given.
     #[error(
-        "the log is not the one that was booted, a node was started with it since, or a field of Recovered was \
-         changed: boot the log again"
+        "the log is not the one that was booted, or a node was started with it since: boot the log again"
     )]
     NotRecovered,
     /// The snapshot with which the log begins is missing in the store that the node was given, or differs there. Give
@@ -102,12 +107,12 @@ pub enum StartError {
         /// The index of the snapshot's head.
         snapshot: u64,
     },
-    /// `Recovered::cluster` was given a [limit of learners](oarlock_membership::Cluster::with_max_learners) that
+    /// [`Recovered::set_max_learners`](crate::bootstrap::Recovered::set_max_learners) was given a limit that
     /// differs from the limit stored in the log. Replaying the log with the new limit would give this node other
     /// members than the rest of the cluster has.
     #[error(
-        "max_learners is {kept} in this member's log, and Cluster::with_max_learners has set {given}: leave that call \
-         out, and change the limit with Config::max_learners"
+        "max_learners is {kept} in this member's log, and Recovered::set_max_learners has set {given}: leave that \
+         call out, and change the limit with Config::max_learners"
     )]
     MaxLearners {
         /// The limit of the log.
@@ -179,12 +184,12 @@ pub enum NodeError {
         reason: String,
     },
     /// A snapshot's head cannot be read: another program, or a newer version, wrote it.
-    #[error("the head of snapshot {index} cannot be read: {reason}")]
+    #[error("the head of snapshot {index} cannot be read")]
     BadSnapshot {
         /// The index of the snapshot.
         index: u64,
-        /// Why the head cannot be decoded.
-        reason: String,
+        /// The fault of the head.
+        source: SnapshotHeadError,
     },
     /// The members as applied differ from raft-rs's configuration: a bug, in this or another version.
     #[error("after entry {index} the members and raft's configuration disagree: {reason}")]

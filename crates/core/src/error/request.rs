@@ -205,13 +205,6 @@ pub enum AskError {
     /// No answer came before the deadline. Try again, or allow more time.
     #[error("timed out")]
     TimedOut,
-    /// The leader runs a version that does not know questions. Upgrade it, or transfer the leadership to a newer
-    /// member.
-    #[error("the leader, member {leader:x}, runs a version that takes no questions")]
-    Unsupported {
-        /// The id of the leader to upgrade.
-        leader: u64,
-    },
     /// The leader's service answers no questions, or not this one. Give every member a handler
     /// (`NodeBuilder::answer_questions`).
     #[error("the service of the leader, member {leader:x}, did not answer")]
@@ -258,9 +251,9 @@ pub enum ChangeMembersError {
     #[error(transparent)]
     PeerUrls(#[from] PeerError),
     /// The request needs a library level that the cluster has not reached. Nothing was proposed. Upgrade every member,
-    /// and allow the level on each with [`Config::max_levels`](crate::Config::max_levels).
+    /// and raise any lower [`Config::max_levels`](crate::Config::max_levels).
     #[error(
-        "{0}; the level rises when every member is connected, and runs with Config::max_levels(Levels::ALL)"
+        "{0}; the level rises when every member is connected, reads it, and has no lower Config::max_levels"
     )]
     Level(LevelError),
     /// The change is one that only a forced standalone restart may write, because it skips all checks. Use

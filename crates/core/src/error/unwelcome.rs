@@ -2,7 +2,7 @@
 
 use oarlock_membership::Member;
 
-use super::{Remedy, Verdict};
+use super::{DirectoryVerdict, Remedy};
 
 /// Why the other members reject this one as a member of their cluster.
 #[doc(alias = "MembershipError")]
@@ -22,7 +22,7 @@ pub enum Unwelcome {
         /// The id of the member.
         id: u64,
     },
-    /// The peers have another cluster, which has added this member. Join that cluster instead of founding one.
+    /// The peers have another cluster, which has added this member. Join that cluster instead of bootstrapping one.
     #[error("the peers run cluster {theirs:x}, which lists this member already")]
     ListedElsewhere {
         /// The id of their cluster.
@@ -30,9 +30,8 @@ pub enum Unwelcome {
     },
     /// All peers belong to another cluster. Check the list of members and its token, or the data directory. To become a
     /// member of their cluster, this one must be added there, and join after its directory was moved aside.
-    #[doc(alias = "ClusterIdMismatch")]
     #[error("this member is of cluster {ours:x}, and all the peers belong to another one")]
-    Strangers {
+    ClusterIdMismatch {
         /// The id of this member's cluster.
         ours: u64,
     },
@@ -101,11 +100,11 @@ pub enum Unwelcome {
     /// Members with the same history have proved that this data directory must no longer take part in the cluster.
     #[error("member {id:x} {verdict}: {}", verdict.remedy())]
     #[non_exhaustive]
-    Verdict {
+    DirectoryVerdict {
         /// The id of the member.
         id: u64,
         /// The finding, which is stored with the log.
-        verdict: Verdict,
+        verdict: DirectoryVerdict,
     },
     /// A running cluster expects one of its members at the address of this founder, whose directory is empty.
     #[error(
@@ -153,10 +152,10 @@ impl Unwelcome {
             Self::OtherCluster { .. } => Remedy::Wait,
             Self::PeerHasData { .. } => Remedy::Rescue,
             Self::OtherFounder { .. } => Remedy::CorrectFounders,
-            Self::Strangers { .. } | Self::OtherHistory { .. } | Self::NotJoined { .. } => {
+            Self::ClusterIdMismatch { .. } | Self::OtherHistory { .. } | Self::NotJoined { .. } => {
                 Remedy::SaveAndReplace
             }
-            Self::Verdict { verdict, .. } => verdict.remedy(),
+            Self::DirectoryVerdict { verdict, .. } => verdict.remedy(),
         }
     }
 
@@ -184,8 +183,8 @@ impl Unwelcome {
     /// The error that stops member `id` because of `verdict`.
     #[doc(hidden)]
     #[must_use]
-    pub const fn by_verdict(id: u64, verdict: Verdict) -> Self {
-        Self::Verdict { id, verdict }
+    pub const fn by_verdict(id: u64, verdict: DirectoryVerdict) -> Self {
+        Self::DirectoryVerdict { id, verdict }
     }
 }
 

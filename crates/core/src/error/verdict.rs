@@ -8,7 +8,7 @@ use super::Remedy;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-pub enum Verdict {
+pub enum DirectoryVerdict {
     /// The log lacks entries that the member has acknowledged, as an older copy of its directory does.
     #[error(
         "has lost entries (its log ends at {last_index}, and it had acknowledged entry {acknowledged})"
@@ -43,7 +43,7 @@ pub enum Verdict {
     },
 }
 
-impl Verdict {
+impl DirectoryVerdict {
     /// The operator's remedy for this verdict.
     #[must_use]
     pub const fn remedy(self) -> Remedy {

@@ -61,7 +61,7 @@ impl Storage for LogView {
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let Some((mark, head)) = self.offer_for(to, request_index) else {
-            self.wishes.borrow_mut().insert(to, request_index);
+            self.wanted_snapshots.borrow_mut().insert(to, request_index);
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         };
 

@@ -14,7 +14,7 @@ pub(crate) struct LoggedIds {
     proven: u64,
     /// The members and their data directory ids in entries that are not applied. An id stays when its entry is
     /// overwritten, since the member has run all the same.
-    pub(crate) births: Vec<(u64, u64)>,
+    pub(crate) directory_ids: Vec<(u64, u64)>,
 }
 
 impl LoggedIds {
@@ -22,7 +22,7 @@ impl LoggedIds {
     pub(crate) fn install(&mut self, history: Option<History>) {
         self.histories = history.into_iter().collect();
         self.proven = history.map_or(0, |history| history.index);
-        self.births.clear();
+        self.directory_ids.clear();
     }
 
     /// Records the history of a restored snapshot. A driver that announces snapshots in its own format provides their
@@ -41,9 +41,9 @@ impl LoggedIds {
             // Leaders append only empty entries behind a history id until it is committed.
             self.proven = self.history().map_or(0, |history| history.index);
             self.histories.extend(history::begun_by(entry));
-            if let Some((member, birth)) = history::birth_in(entry) {
-                self.births.retain(|(other, _)| *other != member);
-                self.births.push((member, birth));
+            if let Some((member, directory_id)) = history::directory_id_in(entry) {
+                self.directory_ids.retain(|(other, _)| *other != member);
+                self.directory_ids.push((member, directory_id));
             }
         }
     }

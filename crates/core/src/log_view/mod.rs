@@ -13,14 +13,14 @@ use raft::eraftpb::{ConfState, Entry, HardState};
 /// A follower's request for a snapshot that does not exist yet.
 #[doc(alias = "SnapshotRequest")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SnapshotWish {
+pub struct WantedSnapshot {
     /// The id of the follower that needs the snapshot.
     pub to: u64,
     /// The lowest index that is sufficient; 0 if any is.
     pub request_index: u64,
 }
 
-impl SnapshotWish {
+impl WantedSnapshot {
     /// The follower `to` needs a snapshot at `request_index` or later.
     #[must_use]
     pub const fn new(to: u64, request_index: u64) -> Self {
@@ -41,7 +41,7 @@ impl SnapshotWish {
 ///   committed entries that are not applied for them before each election.
 /// * The term of the entry before the first is always known (the *dummy* of etcd's `MemoryStorage`).
 /// * A snapshot is offered only if it helps the follower. Otherwise the request is recorded for
-///   [`take_snapshot_wish`](Self::take_snapshot_wish).
+///   [`take_wanted_snapshot`](Self::take_wanted_snapshot).
 ///
 /// The view stores no `ConfState` and no entry's context. For a `RawNode` of your own, use `oarlock-raft-storage`.
 ///
@@ -69,7 +69,7 @@ pub struct LogView {
     is_offer_damaged: bool,
     /// The index of the newest snapshot without content; 0 for none.
     bare_head: u64,
-    wishes: RefCell<BTreeMap<u64, u64>>,
+    wanted_snapshots: RefCell<BTreeMap<u64, u64>>,
     error: Cell<Option<LogError>>,
 }
 
@@ -143,7 +143,7 @@ impl LogView {
             offer: None,
             is_offer_damaged: false,
             bare_head: 0,
-            wishes: RefCell::default(),
+            wanted_snapshots: RefCell::default(),
             error: Cell::default(),
         })
     }
@@ -162,7 +162,7 @@ impl LogView {
     ///
     /// # Errors
     /// As for [`append`](Self::append).
-    pub fn append_shared(&mut self, entries: &Arc<Vec<Entry>>) -> Result<(), LogError> {
+    pub(crate) fn append_shared(&mut self, entries: &Arc<Vec<Entry>>) -> Result<(), LogError> {
         let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
         if first.index > self.last.0 + 1 {
             return Err(LogError::Gap { found: first.index, expected: self.last.0 + 1 });
@@ -170,8 +170,9 @@ impl LogView {
         if first.index <= self.dummy.0 {
             return Err(LogError::Compacted { index: first.index, first: self.dummy.0 + 1 });
         }
-        if let Some((expected, entry)) =
-            (first.index..).zip(&**entries).find(|(expected, entry)| entry.index != *expected)
+        if let Some((expected, entry)) = (first.index..=u64::MAX)
+            .zip(&**entries)
+            .find(|(expected, entry)| entry.index != *expected)
         {
             return Err(LogError::Gap { found: entry.index, expected });
         }
@@ -293,9 +294,9 @@ impl LogView {
     }
 
     /// Returns a follower that has needed a snapshot since the last call, and for which there was none.
-    pub fn take_snapshot_wish(&mut self) -> Option<SnapshotWish> {
-        let wish = self.wishes.get_mut().pop_first();
-        wish.map(|(to, request_index)| SnapshotWish { to, request_index })
+    pub fn take_wanted_snapshot(&mut self) -> Option<WantedSnapshot> {
+        let wanted = self.wanted_snapshots.get_mut().pop_first();
+        wanted.map(|(to, request_index)| WantedSnapshot { to, request_index })
     }
 
     /// The error that made raft-rs panic, if storage was the reason.
@@ -329,7 +330,7 @@ impl LogView {
 
     /// The snapshot on offer.
     #[must_use]
-    pub fn snapshot_offered(&self) -> Option<&SnapshotMark> {
+    pub(crate) fn snapshot_offered(&self) -> Option<&SnapshotMark> {
         self.offer.as_ref().map(|(mark, _)| mark)
     }
 

@@ -213,9 +213,10 @@ fn a_snapshot_is_offered_only_if_it_helps() {
     let (_, mut view) = view(9);
     assert!(fails_with(view.snapshot(0, 2), StorageError::SnapshotTemporarilyUnavailable));
     assert!(fails_with(view.snapshot(5, 3), StorageError::SnapshotTemporarilyUnavailable));
-    let wishes = [view.take_snapshot_wish(), view.take_snapshot_wish(), view.take_snapshot_wish()];
-    let wish = |to, request_index| Some(SnapshotWish { to, request_index });
-    assert_eq!(wishes, [wish(2, 0), wish(3, 5), None]);
+    let wanted_snapshots =
+        [view.take_wanted_snapshot(), view.take_wanted_snapshot(), view.take_wanted_snapshot()];
+    let wanted = |to, request_index| Some(WantedSnapshot { to, request_index });
+    assert_eq!(wanted_snapshots, [wanted(2, 0), wanted(3, 5), None]);
 
     view.set_snapshot(mark(6, 1), Bytes::from("head"));
     let offered = view.snapshot(6, 2).expect("it is at 6");
@@ -286,6 +287,7 @@ fn a_fault_of_the_log_is_kept_for_whoever_catches_the_panic() {
     }
     let begin = Some(mark(5, 1)); // no entry follows, so opening reads nothing
     let mut view = LogView::new(Arc::new(Broken), begin, hard_state(1, 0, 5), 0).expect("opens");
+
     assert_matches!(get(&view, 1, 3), Err(raft::Error::Store(StorageError::Other(_))));
     assert_matches!(view.take_error(), Some(LogError::Corrupt { .. }));
     assert!(view.take_error().is_none());
@@ -347,6 +349,7 @@ fn conf_changes_are_counted_without_reading_the_log() {
         700 => EntryType::EntryConfChangeV2,
         _ => EntryType::EntryNormal,
     };
+
     let entry = |index| oarlock_logstore::convert::entry(index, 1, kind(index), vec![b'x'; 10_000]);
     let mut log = MemStore::new();
     write(&mut log, &(1..=1000).map(entry).collect::<Vec<_>>());
@@ -356,11 +359,13 @@ fn conf_changes_are_counted_without_reading_the_log() {
     let mut view = LogView::new(reader, None, hard_state(1, 0, 0), BUDGET).expect("opens");
     let largest = shut.largest.load(Relaxed);
     assert!(largest <= 1 << 20, "{largest} bytes of a log of 10 MB are read at once");
+
     shut.shut.store(true, Relaxed);
     view.fetch_elsewhere();
     for (low, high, there) in [(1, 1001, 2), (301, 700, 0), (301, 701, 1), (701, 1001, 0)] {
         assert_eq!(count_changes(&view, low, high), there, "{low} to {high}");
     }
+
     // raft-rs searches its unstable entries only if the answer has every requested entry (`RaftLog::slice`).
     view.set_has_unstable(true);
     let whole = view.entries(701, 1001, None, GetEntriesContext::empty(false)).expect("there");
@@ -379,6 +384,7 @@ fn conf_changes_are_found_however_raft_rs_asks() {
     write(&mut log, &all);
     let mut view = LogView::new(log.reader(), None, hard_state(1, 0, 0), BUDGET).expect("opens");
     view.fetch_elsewhere();
+
     for limit in [None, Some(0), Some(1 << 20), Some(u64::MAX)] {
         let found = |mut low, high| {
             while low < high {

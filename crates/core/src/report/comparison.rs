@@ -52,13 +52,28 @@ pub struct Difference {
     pub unanswered: Vec<u64>,
 }
 
+/// A member's answer to a comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hashes {
+    /// The fingerprint of the state.
+    pub ordered: u64,
+    /// A service's hash that ignores the order of sequences, which healthy members may write differently.
+    pub unordered: Option<u64>,
+}
+
+impl From<u64> for Hashes {
+    fn from(ordered: u64) -> Self {
+        Self { ordered, unordered: None }
+    }
+}
+
 /// Collects the fingerprints of one comparison, and finds the members that differ. Snapshots do not store comparisons:
 /// a damaged state stays damaged, so the next comparison finds it.
 #[derive(Debug, Default)]
 pub struct Fingerprints {
     voters: BTreeSet<u64>,
     members: BTreeSet<u64>,
-    found: BTreeMap<u64, u64>,
+    found: BTreeMap<u64, Hashes>,
     term: u64,
     known: Comparison,
 }
@@ -82,12 +97,17 @@ impl Fingerprints {
         undecided
     }
 
-    /// `member` had this fingerprint at the entry `index`. Returns a difference if it shows one that was not known.
-    pub fn add(&mut self, index: u64, member: u64, fingerprint: u64) -> Option<Difference> {
+    /// `member` had these hashes at the entry `index`. Returns a difference if it shows one that was not known.
+    pub fn add(
+        &mut self,
+        index: u64,
+        member: u64,
+        hashes: impl Into<Hashes>,
+    ) -> Option<Difference> {
         if index != self.known.index || !self.members.contains(&member) {
             return None; // it comes too late, or from a member that was added since
         }
-        self.found.entry(member).or_insert(fingerprint);
+        self.found.entry(member).or_insert(hashes.into());
         self.known.answered = self.found.keys().copied().collect();
         self.find_difference(false)
     }
@@ -99,34 +119,61 @@ impl Fingerprints {
         self.known.answered = Vec::new();
     }
 
+    /// The answer of `member`.
+    pub fn of(&self, member: u64) -> Option<Hashes> {
+        self.found.get(&member).copied()
+    }
+
+    /// Whether `hashes` are those of a majority of the voters. `None` if no majority agrees, or if the order of a
+    /// sequence could explain the difference.
+    pub fn is_of_majority(&self, hashes: Hashes) -> Option<bool> {
+        if self.majority(|found| Some(found.ordered)) == Some(hashes.ordered) {
+            return Some(true);
+        }
+        Some(self.majority(|found| found.unordered)? == hashes.unordered?)
+    }
+
+    /// Whether all answers are equal but for the order of sequences.
+    pub fn are_equal_but_for_order(&self) -> bool {
+        let hashes: BTreeSet<_> = self.found.values().map(|found| found.unordered).collect();
+        hashes.len() == 1 && !hashes.contains(&None)
+    }
+
+    fn of_voters(&self) -> impl Iterator<Item = &Hashes> {
+        self.voters.iter().filter_map(|id| self.found.get(id))
+    }
+
+    /// The `hash` that a majority of the voters has.
+    fn majority(&self, hash: fn(&Hashes) -> Option<u64>) -> Option<u64> {
+        let hashes = || self.of_voters().filter_map(hash);
+        let count = |wanted| hashes().filter(|found| *found == wanted).count();
+        hashes().find(|found| quorum::is_majority(count(*found), self.voters.len()))
+    }
+
+    fn members_with(&self, is_wrong: impl Fn(Hashes) -> bool) -> Vec<u64> {
+        self.found.iter().filter(|(_, found)| is_wrong(**found)).map(|(id, _)| *id).collect()
+    }
+
     /// Looks for a difference that is not known yet. `is_last` if no more fingerprints are awaited.
     fn find_difference(&mut self, is_last: bool) -> Option<Difference> {
-        let mut voters = BTreeMap::<u64, usize>::new();
-        for (_, fingerprint) in self.found.iter().filter(|(id, _)| self.voters.contains(id)) {
-            *voters.entry(*fingerprint).or_default() += 1;
-        }
-        let majority = quorum::size(self.voters.len());
-        let right = voters.iter().find(|(_, count)| **count >= majority).map(|(right, _)| *right);
-        let is_last = is_last || voters.values().sum::<usize>() == self.voters.len();
-
+        let right = self.majority(|found| Some(found.ordered));
         let members = match right {
-            Some(right) => {
-                let wrong = self.found.iter().filter(|(_, fingerprint)| **fingerprint != right);
-                let wrong: Vec<u64> = wrong.map(|(id, _)| *id).collect();
-                if wrong.is_empty() {
-                    if self.found.len() == self.members.len() {
-                        self.known.difference = None;
-                    }
-                    return None;
-                }
-                wrong
-            }
-            None if is_last && voters.len() > 1 => Vec::new(),
-            None => return None,
+            Some(right) => self.members_with(|found| found.ordered != right),
+            None => self.members_with(|found| self.is_of_majority(found) == Some(false)),
         };
 
+        let is_last = is_last || self.of_voters().count() == self.voters.len();
+        let states: BTreeSet<_> = self.of_voters().map(|found| found.ordered).collect();
+        let is_undecided = right.is_none() && is_last && states.len() > 1;
+        if members.is_empty() && !is_undecided {
+            if right.is_some() && self.found.len() == self.members.len() {
+                self.known.difference = None;
+            }
+            return None;
+        }
+
         let mut unanswered = Vec::new();
-        if right.is_none() {
+        if members.is_empty() {
             unanswered.extend(self.voters.iter().filter(|id| !self.found.contains_key(id)));
         }
 
@@ -177,6 +224,7 @@ mod tests {
                     "once, and this one"
                 );
                 assert_eq!(prints.begin(9, 3, &cluster), None, "it is known");
+
                 for id in &ids {
                     assert!(prints.known().difference.is_some(), "until all are equal");
                     assert_eq!(prints.add(9, *id, 5), None);
@@ -198,6 +246,26 @@ mod tests {
         let unanswered = vec![ids[1], ids[2], ids[4]];
         let overtaken = Difference { index: 7, term: 3, members: Vec::new(), unanswered };
         assert_eq!(prints.begin(8, 3, &cluster), Some(overtaken), "they did not answer");
+    }
+
+    #[test]
+    fn only_the_hash_without_order_sets_a_member_apart() {
+        let hashes = |ordered, unordered| Hashes { ordered, unordered: Some(unordered) };
+        let (mut prints, cluster, ids) = begun(3);
+        assert_eq!(prints.add(7, ids[0], hashes(1, 10)), None);
+        assert_eq!(prints.is_of_majority(hashes(1, 10)), None, "one voter is no majority");
+        assert_eq!(prints.add(7, ids[1], hashes(2, 10)), None);
+        assert!(prints.are_equal_but_for_order());
+        assert_eq!(prints.add(7, ids[2], hashes(3, 11)), difference(7, &[ids[2]]));
+        let verdicts =
+            [hashes(4, 10), hashes(3, 11), 3.into()].map(|own| prints.is_of_majority(own));
+        assert_eq!(verdicts, [Some(true), Some(false), None], "V13");
+
+        // The others run a release without the second hash.
+        prints.begin(9, 3, &cluster);
+        assert_eq!([0, 1].map(|at| prints.add(9, ids[at], 1)), [None, None]);
+        let verdicts = [hashes(1, 10), hashes(2, 11)].map(|own| prints.is_of_majority(own));
+        assert_eq!(verdicts, [Some(true), None], "V13");
     }
 
     #[test]

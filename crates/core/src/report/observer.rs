@@ -143,12 +143,27 @@ pub struct NoObserver;
 
 impl Observer for NoObserver {}
 
+/// Declares each counter once. One that is followed by a name and a help text is a metric of nodes and hosts.
 macro_rules! stats {
-    ($($(#[doc = $doc:expr])+ $name:ident,)+) => {
+    ($($(#[doc = $doc:expr])+ $name:ident $(=> ($metric:literal, $help:literal))?,)+) => {
         /// The counters of a node since its start.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
         #[non_exhaustive]
         pub struct Stats { $($(#[doc = $doc])+ pub $name: u64,)+ }
+
+        impl Stats {
+            /// The name, the help text and the value of each counter that is a metric.
+            #[doc(hidden)]
+            pub fn metrics(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
+                [$($(($metric, $help, self.$name),)?)+].into_iter()
+            }
+
+            /// Replaces each counter by what `combine` makes of it and the same counter of `other`.
+            #[doc(hidden)]
+            pub fn merge(&mut self, other: &Self, combine: impl Fn(u64, u64) -> u64) {
+                $(self.$name = combine(self.$name, other.$name);)+
+            }
+        }
 
         /// The counters, for use by any thread.
         #[derive(Debug, Default)]
@@ -165,13 +180,13 @@ macro_rules! stats {
 
 stats! {
     /// How often a leader was seen after another one or none (etcd's `leader_changes_seen_total`).
-    leader_changes,
+    leader_changes => ("etcd_server_leader_changes_seen_total", "Leader changes seen."),
     /// Proposals of local callers.
     proposals,
     /// Proposals that ended without a result.
-    proposals_failed,
+    proposals_failed => ("etcd_server_proposals_failed_total", "Proposals that ended without a result."),
     /// Proposals forwarded to the leader.
-    forwards,
+    forwards => ("oarlock_proposals_forwarded_total", "Proposals sent on to the leader."),
     /// Proposals forwarded by others and appended here.
     forwards_accepted,
     /// Linearizable reads answered.
@@ -179,17 +194,17 @@ stats! {
     /// The part of `reads` that a leader answered by its lease.
     reads_by_lease,
     /// Linearizable reads that ended without an answer.
-    reads_failed,
+    reads_failed => ("etcd_server_read_indexes_failed_total", "Linearizable reads that failed."),
     /// Retries of read index requests (etcd's `slow_read_indexes_total`).
-    read_retries,
+    read_retries => ("etcd_server_slow_read_indexes_total", "Linearizable reads that had to ask again."),
     /// Entries applied.
-    applied,
+    applied => ("oarlock_entries_applied_total", "Entries applied."),
     /// Writes to the log.
-    writes,
+    writes => ("oarlock_log_writes_total", "Writes to the log."),
     /// Syncs of the log; far fewer than writes means that group commit works.
-    syncs,
+    syncs => ("oarlock_log_syncs_total", "Syncs of the log: fewer than writes means that writers share them."),
     /// Heartbeats that left later than twice their interval (etcd's `heartbeat_send_failures_total`).
-    heartbeats_late,
+    heartbeats_late => ("etcd_server_heartbeat_send_failures_total", "Heartbeats that left late."),
     /// Ticks skipped, because a snapshot was being installed or the node thread was late.
     ticks_skipped,
     /// How often sending to a follower was paused, because the limit of data in flight to it was reached:
@@ -197,21 +212,21 @@ stats! {
     /// [`max_inflight_msgs`](crate::Config::max_inflight_msgs).
     inflight_pauses,
     /// Messages from peers that the validator refused.
-    messages_refused,
+    messages_refused => ("oarlock_messages_refused_total", "Raft messages that the validator refused."),
     /// Messages of peers that were dropped because of a limit, and which the peers repeat.
     messages_shed,
     /// Snapshots of this node's own state that were written.
-    snapshots_taken,
+    snapshots_taken => ("oarlock_snapshots_taken_total", "Snapshots of the own state."),
     /// Snapshots of this node's own state that could not be written.
-    snapshots_failed,
+    snapshots_failed => ("oarlock_snapshots_failed_total", "Snapshots of the own state given up."),
     /// Snapshots sent and accepted.
     snapshots_sent,
     /// Snapshots that could not be sent, or were not accepted.
     snapshots_send_failed,
     /// Snapshots received from a leader and installed.
-    snapshots_installed,
+    snapshots_installed => ("oarlock_snapshots_installed_total", "Snapshots received and installed."),
     /// How often the disk was stalled for longer than an election timeout.
-    disk_stalls,
+    disk_stalls => ("oarlock_disk_stalls_total", "Times that the disk stalled for an election timeout."),
     /// How often the apply loop was stalled for longer than an election timeout.
     apply_stalls,
     /// The part of `snapshots_taken` that were heads without content.

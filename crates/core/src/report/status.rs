@@ -36,7 +36,7 @@ impl From<raft::StateRole> for Role {
 
 /// Term, role, leader, commit and applied index: the part of the status that is available without asking the node
 /// thread.
-#[doc(alias = "SoftState")]
+#[doc(alias = "BasicStatus")]
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Vitals {
@@ -192,11 +192,11 @@ pub struct Quarantine {
     pub commit: u64,
     /// The end of this log.
     pub last_index: u64,
-    /// The verdict to [store](crate::bootstrap::record_verdict). There is one if the leader shares this member's
+    /// The verdict that a node stores, to refuse later starts. There is one if the leader shares this member's
     /// settled history id. A member without such an id gets one if the leader knows its data directory, unless it
     /// leads or follows another leader.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub verdict: Option<crate::error::Verdict>,
+    pub verdict: Option<crate::error::DirectoryVerdict>,
 }
 
 /// The complete status of a node.
@@ -265,8 +265,8 @@ pub struct Status {
     pub quarantined: Option<Quarantine>,
     /// Whether the oldest write, or the read of entries to apply, is older than an election timeout.
     pub disk_stalled: bool,
-    /// Whether the transport has delivered messages without a handshake, that is without `Handler::hello` and
-    /// `Handler::admit`. Members that lost their disks are then not refused, and levels are never upgraded.
+    /// Whether the transport has delivered a message of a peer that `Handler::admit` had not admitted. The node refuses
+    /// such messages.
     pub handshake_skipped: bool,
     /// The last comparison of the members' states.
     pub comparison: Comparison,

@@ -348,6 +348,7 @@ mod tests {
                 }
             }
         };
+
         for _ in 0..200 {
             for _ in 0..random.usize(..Subscription::CAPACITY) {
                 term += 1;
@@ -355,6 +356,7 @@ mod tests {
             }
             read(&mut subscription, random.usize(..8));
         }
+
         subscribers.close();
         read(&mut subscription, usize::MAX);
         assert!(leads_in.is_none() && lags > 20, "{leads_in:?}, {lags} lags");

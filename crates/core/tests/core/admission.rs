@@ -15,9 +15,9 @@ fn only_what_is_committed_or_of_this_term_is_missed() {
     let (term, last) = (core.vitals().term, core.durable_index());
     core.handle_acknowledged(term, last, last);
     core.handle_acknowledged(term - 1, last + 5, last);
-    assert!(core.is_driven(), "nothing of this is missing");
+    assert!(core.is_participating(), "nothing of this is missing");
     core.handle_acknowledged(term - 1, last + 5, last + 1);
-    assert!(!core.is_driven(), "a committed entry is");
+    assert!(!core.is_participating(), "a committed entry is");
     sim.core(3).handle_acknowledged(term, last + 1, 0);
     let lost = sim.core(3).status().quarantined.expect("an entry of this term is missing");
     assert_eq!((lost.commit, lost.last_index), (last + 1, last));
@@ -31,6 +31,7 @@ fn entries_that_the_writer_has_acknowledged_are_not_missed_while_they_are_overwr
     sim.elect(1);
     sim.settle();
     let (term, last) = (sim.core(2).vitals().term, sim.core(2).durable_index());
+
     for (from, new_term, index) in [(1, term, last), (3, term + 1, last + 1)] {
         let mut append =
             Message { from, to: 2, term: new_term, log_term: term, index, ..Message::default() };
@@ -44,5 +45,5 @@ fn entries_that_the_writer_has_acknowledged_are_not_missed_while_they_are_overwr
     assert!(sim.sync(2));
     assert_eq!(sim.core(2).durable_index(), last);
     sim.core(2).handle_acknowledged(term, last + 2, last + 1);
-    assert!(sim.core(2).is_driven(), "it has lost nothing (M19)");
+    assert!(sim.core(2).is_participating(), "it has lost nothing (M19)");
 }

@@ -80,7 +80,7 @@ fn a_leader_that_has_a_change_to_apply_leads_on_while_it_takes_proposals() {
     sim.core(1).handle_apply_stall(true);
     pass_ticks(&mut sim, 5, &[3]);
     assert_eq!(sim.leader(), Some(1));
-    sim.core(1).set_pressure(Some(Busy::Requests));
+    sim.core(1).set_backpressure(Some(Busy::Requests));
     pass_ticks(&mut sim, 3, &[3]);
     assert_ne!(sim.leader(), Some(1));
 }

@@ -142,6 +142,7 @@ fn a_doubled_forward_takes_effect_once() {
     sim.deliver(from, to, packet.clone());
     sim.deliver(from, to, packet.clone());
     sim.settle();
+
     // A new leader does not know the proposal, and appends it again. The window keeps the copy from taking effect.
     sim.elect(3);
     let Packet::Forward(forward) = packet else { panic!("a forward") };
@@ -169,6 +170,7 @@ fn a_change_doubled_while_it_waits_is_answered_once() {
     let answers: Vec<_> =
         sim.net.iter().filter(|(_, _, packet)| matches!(packet, Packet::Reply(_))).collect();
     assert_eq!(answers.len(), 1, "{answers:?}");
+
     sim.settle();
     sim.tick(1);
     sim.settle();
@@ -226,6 +228,7 @@ fn what_a_deposed_leader_refuses_is_handed_to_the_next() {
     sim.cut.clear();
     let (from, to, packet) = forward;
     sim.deliver(from, to, packet);
+
     while let Some((from, to, packet)) = sim.net.pop_front() {
         if matches!(packet, Packet::Reply(_)) {
             sim.deliver(from, to, packet);
@@ -233,6 +236,7 @@ fn what_a_deposed_leader_refuses_is_handed_to_the_next() {
     }
     assert_eq!(sim.reports(2).forwards, 1, "not again to whom has refused");
     assert!(sim.reports(2).refused.is_empty());
+
     for _ in 0..3 {
         sim.tick(3);
         sim.settle();
@@ -273,17 +277,20 @@ fn a_joiner_learns_is_promoted_and_removed() {
     sim.settle();
     sim.join(JOINER, 1);
     sim.propose(1, "a");
+
     for _ in 0..3 {
         sim.tick(1);
         sim.settle();
     }
     assert_eq!(sim.lines(JOINER), ["a"]);
     assert!(!sim.node(JOINER).core.configuration().voters().contains(&JOINER));
+
     sim.change(1, ChangeEntry::new(Change::Promote(JOINER)));
     sim.settle();
     sim.tick(1);
     sim.settle();
     assert!(sim.node(JOINER).core.configuration().voters().contains(&JOINER));
+
     sim.change(1, ChangeEntry::new(Change::Remove(JOINER)));
     sim.settle();
     assert!(sim.reports(JOINER).removed, "O19");
@@ -376,6 +383,7 @@ fn what_a_follower_says_waits_until_a_conf_change_is_applied() {
     let mut sim = elected(3);
     sim.settle();
     sim.change(1, ChangeEntry::new(Change::AddLearner(member(JOINER))));
+
     // Runs until member 2 knows that the change is committed and has synced it, but has applied nothing.
     for _ in 0..8 {
         sim.deliver_and_write();
@@ -383,6 +391,7 @@ fn what_a_follower_says_waits_until_a_conf_change_is_applied() {
         sim.apply(3);
     }
     assert!(sim.node(2).core.cluster().member(JOINER).is_none(), "not applied yet");
+
     sim.net.clear();
     sim.tick(1);
     for (from, to, packet) in std::mem::take(&mut sim.net) {
@@ -390,6 +399,7 @@ fn what_a_follower_says_waits_until_a_conf_change_is_applied() {
             sim.deliver(from, to, packet);
         }
     }
+
     sim.persist(2);
     assert!(!sim.net.iter().any(|(from, ..)| *from == 2), "it spoke first: {:?}", sim.net);
     sim.apply(2);
@@ -465,6 +475,7 @@ fn a_node_whose_log_was_lost_goes_into_quarantine() {
     let new = oarlock_core::bootstrap::Boot::New { id: 3, cluster: sim.founders.clone() };
     sim.member(3).wipe();
     sim.boot(3, &new);
+
     for _ in 0..3 {
         sim.tick(1);
         sim.settle();
@@ -472,12 +483,14 @@ fn a_node_whose_log_was_lost_goes_into_quarantine() {
     assert!(sim.reports(3).quarantined);
     let quarantine = sim.node(3).core.status().quarantined.expect("it says so");
     assert!(quarantine.commit > quarantine.last_index);
+
     let mut vote = raft::eraftpb::Message { from: 2, to: 3, term: 99, ..Default::default() };
     vote.set_msg_type(MessageType::MsgRequestVote);
     assert!(
         matches!(sim.core(3).handle_message(2, vote), Err(StepError::Inert)),
         "it must not vote"
     );
+
     sim.propose(1, "go on");
     sim.settle();
     assert_eq!(sim.lines(1).last().map(String::as_str), Some("go on"));
@@ -524,7 +537,7 @@ fn what_the_apply_thread_is_told_is_what_the_core_holds() {
     let members = MembersApplied {
         cluster: core.cluster().clone(),
         conf_state: core.conf_state(),
-        births: core.births().clone(),
+        directory_ids: core.directory_ids().clone(),
         changed: true,
     };
     let record = oarlock_logstore::convert::conf_state_to_record(&members.conf_state);

@@ -31,6 +31,7 @@ fn rounds_of_reads_that_others_ask_for_are_bounded() {
     let mut sim = Sim::new_with(5, 1, |config| config.check_quorum(false));
     sim.elect(1);
     sim.settle();
+
     let mut taken = 0;
     for n in 0..3_000_u32 {
         let mut message = Message { from: 2, to: 1, ..Message::default() };
@@ -44,6 +45,7 @@ fn rounds_of_reads_that_others_ask_for_are_bounded() {
         }
     }
     assert_eq!(taken, MAX_READ_ROUNDS);
+
     sim.settle(); // heartbeats are answered
     sim.core(2).handle_read(1);
     sim.settle();

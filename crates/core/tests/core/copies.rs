@@ -1,11 +1,11 @@
 //! Members that go back to older copies of their disks (M20, O22).
 
-use oarlock_core::bootstrap::{Boot, Verdict, stored_verdict};
+use oarlock_core::bootstrap::{Boot, DirectoryVerdict, stored_verdict};
 use oarlock_logstore::{LogStore, MemSnapshots};
 use oarlock_membership::{Change, ChangeEntry, Levels};
 use oarlock_sim::harness::{Loss, MemDisk, Member};
 use oarlock_wire::history::stamp;
-use oarlock_wire::{HelloExtension, Window};
+use oarlock_wire::{Hello, Window};
 use raft::eraftpb::{Message, MessageType};
 
 use crate::forward_checks::command_of;
@@ -15,7 +15,7 @@ use crate::support::sim::{Sim, elected};
 /// Members that share a settled history, and copies of their disks.
 fn copied(count: u64) -> (Sim, Vec<MemDisk>) {
     let mut sim = elected(count);
-    assert!(sim.core(1).handle_rise(Levels::new(5, 0)));
+    assert!(sim.core(1).handle_level_upgrade(Levels::new(5, 0)));
     write(&mut sim, 1, "a");
     let copies = sim.cluster.members.values().map(|member| copy(&member.host)).collect();
     (sim, copies)
@@ -50,8 +50,8 @@ fn greet(sim: &mut Sim, from: u64, to: u64, acknowledged: u64) {
     let (state, term, summary) = (core.history(), core.vitals().term, core.log_summary().cloned());
     let (history, is_settled, commit) = (state.history, state.is_settled, state.commit);
     let hello =
-        HelloExtension { acknowledged, commit, history, is_settled, ..HelloExtension::default() };
-    sim.core(to).handle_hello(from, term, &hello, summary);
+        Hello { term, acknowledged, commit, history, is_settled, summary, ..Hello::default() };
+    sim.core(to).handle_hello(from, &hello);
 }
 
 fn restart(sim: &mut Sim, id: u64) {
@@ -87,7 +87,10 @@ fn diverged(sim: &mut Sim) -> Vec<u64> {
     let mut ids = Vec::new();
     for (id, member) in &sim.cluster.members {
         if let Some(verdict) = stored_verdict(&member.host.store.state().expect("in memory")) {
-            assert!(matches!(verdict, Verdict::Diverged { .. }), "M20: member {id} {verdict}");
+            assert!(
+                matches!(verdict, DirectoryVerdict::Diverged { .. }),
+                "M20: member {id} {verdict}"
+            );
             ids.push(*id);
         }
     }
@@ -213,7 +216,7 @@ fn a_paused_leader_does_not_end_the_majority_that_serves() {
 fn a_copy_of_a_sole_voter_gives_way_to_the_cluster_that_it_has_grown_into() {
     for is_remembered in [false, true] {
         let (mut sim, mut old) = (elected(1), None);
-        assert!(sim.core(1).handle_rise(Levels::new(5, 0)));
+        assert!(sim.core(1).handle_level_upgrade(Levels::new(5, 0)));
         write(&mut sim, 1, "a");
 
         for id in [2, 3] {
@@ -283,6 +286,7 @@ fn the_rejection_by_a_sole_voter_ends_no_voter() {
             log_term,
             ..Message::default()
         };
+
         rejection.set_msg_type(MessageType::MsgHeartbeat);
         stamp(&mut rejection, core.history().history);
         core.handle_message(1, rejection).expect_err("the logs have diverged");
@@ -329,6 +333,7 @@ fn an_older_copy_raises_its_count_of_starts_and_writes() {
         start(&mut sim, 3, copy(&copies[2]));
         run(&mut sim);
         write(&mut sim, 3, "e");
+
         assert_eq!(sim.lines(1).concat(), "abcde", "O22");
         sim.crash(3, 0);
         assert_eq!(sim.node(3).incarnation, starts + 3, "O22: the count is durable");

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use oarlock_core::bootstrap::{Boot, Remedy, Standalone, Verdict, boot, inspect, stored_verdict};
+use oarlock_core::bootstrap::{
+    Boot, DirectoryVerdict, Remedy, Standalone, boot, inspect, stored_verdict,
+};
 use oarlock_core::driver::handshake::LocalNode;
 use oarlock_logstore::{LogStore, MemSnapshots};
 use oarlock_membership::{Levels, UncommittedTail};
 use oarlock_sim::harness::{Loss, MemDisk, Member, Packet, Proposal};
-use oarlock_wire::{AttributeUpdate, HelloExtension};
+use oarlock_wire::{AttributeUpdate, Hello};
 
 use crate::support::sim::Sim;
 
@@ -27,9 +29,10 @@ impl Story {
 
         sim.elect(1);
         for (id, disk) in (1..).zip(&unused) {
-            let birth = inspect(&disk.store, &disk.snapshots).expect("it is intact").birth;
+            let directory_id =
+                inspect(&disk.store, &disk.snapshots).expect("it is intact").directory_id;
             let (name, client_urls) = (id.to_string(), Vec::new());
-            let update = AttributeUpdate::Publish { member: id, name, client_urls, birth };
+            let update = AttributeUpdate::Publish { member: id, name, client_urls, directory_id };
             sim.node_mut(1).propose([Proposal::Attributes(update)]);
         }
         sim.settle();
@@ -65,18 +68,18 @@ fn start(sim: &mut Sim, id: u64, disk: MemDisk, how: &Boot) {
     sim.boot(id, how);
 }
 
-/// The term and the hello that member 1 has for `peer`.
-fn hello_for(sim: &mut Sim, peer: u64) -> (u64, HelloExtension) {
+/// The hello that member 1 has for `peer`.
+fn hello_for(sim: &mut Sim, peer: u64) -> Hello {
     let matched = sim.core(1).matched_peers();
     hello_with(sim, peer, &matched)
 }
 
 /// The same, if the acknowledgements that its driver has published are `matched`.
-fn hello_with(sim: &mut Sim, peer: u64, matched: &BTreeMap<u64, u64>) -> (u64, HelloExtension) {
+fn hello_with(sim: &mut Sim, peer: u64, matched: &BTreeMap<u64, u64>) -> Hello {
     let core = sim.core(1);
     let own = LocalNode {
         id: 1,
-        birth: 1,
+        directory_id: 1,
         start_nonce: 1,
         vitals: core.vitals(),
         history: core.history(),
@@ -85,20 +88,20 @@ fn hello_with(sim: &mut Sim, peer: u64, matched: &BTreeMap<u64, u64>) -> (u64, H
         cluster: core.cluster(),
         matched,
         matched_term: core.vitals().term,
-        births: &core.known_births(),
+        directory_ids: &core.known_directory_ids(),
     };
-    (own.vitals.term, HelloExtension::of(own.hello(peer, Levels::ZERO)).expect("a hello"))
+    Hello::decode(own.hello(peer, Levels::ZERO)).expect("a hello")
 }
 
 /// Gives a member a hello of member 1, which must put it into quarantine. Returns the verdict that it stores.
-fn accuse(sim: &mut Sim, id: u64, (term, hello): (u64, HelloExtension)) -> Option<Verdict> {
-    sim.core(id).handle_hello(1, term, &hello, None);
+fn accuse(sim: &mut Sim, id: u64, hello: &Hello) -> Option<DirectoryVerdict> {
+    sim.core(id).handle_hello(1, hello);
     sim.poll(id);
     verdict_in_quarantine(sim, id)
 }
 
 /// A hello of member 1 from before it has published any acknowledgement of `peer`, and its next heartbeat.
-fn early_hello_and_heartbeat(sim: &mut Sim, peer: u64) -> ((u64, HelloExtension), Packet) {
+fn early_hello_and_heartbeat(sim: &mut Sim, peer: u64) -> (Hello, Packet) {
     let hello = hello_with(sim, peer, &BTreeMap::new());
     sim.tick(1);
     let sent = std::mem::take(&mut sim.net).into_iter().find(|(_, to, _)| *to == peer);
@@ -106,18 +109,18 @@ fn early_hello_and_heartbeat(sim: &mut Sim, peer: u64) -> ((u64, HelloExtension)
 }
 
 /// Gives a member a hello of member 1 that shows no loss.
-fn greet(sim: &mut Sim, id: u64, (term, hello): (u64, HelloExtension)) {
-    sim.core(id).handle_hello(1, term, &hello, None);
+fn greet(sim: &mut Sim, id: u64, hello: &Hello) {
+    sim.core(id).handle_hello(1, hello);
     assert_eq!(sim.core(id).status().quarantined, None, "after {hello:?}");
 }
 
 /// Like [`accuse`], with a heartbeat.
-fn accuse_by(sim: &mut Sim, id: u64, heartbeat: Packet) -> Option<Verdict> {
+fn accuse_by(sim: &mut Sim, id: u64, heartbeat: Packet) -> Option<DirectoryVerdict> {
     sim.receive(1, id, heartbeat);
     verdict_in_quarantine(sim, id)
 }
 
-fn verdict_in_quarantine(sim: &mut Sim, id: u64) -> Option<Verdict> {
+fn verdict_in_quarantine(sim: &mut Sim, id: u64) -> Option<DirectoryVerdict> {
     assert!(sim.node(id).is_in_quarantine(), "M1: member {id} goes on");
 
     sim.cluster.witness.take_violations(); // the witness knows only one line of history
@@ -131,8 +134,8 @@ fn a_copy_without_a_history_id_does_not_start_again_and_is_saved_if_it_has_run()
 
     for (disks, remedy) in [(unused, Remedy::Replace), (used, Remedy::SaveAndReplace)] {
         start(&mut sim, 3, copy(&disks[2]), &Boot::Restart);
-        let verdict = accuse(&mut sim, 3, hello);
-        assert!(matches!(verdict, Some(Verdict::LostEntries { .. })), "M19: {verdict:?}");
+        let verdict = accuse(&mut sim, 3, &hello);
+        assert!(matches!(verdict, Some(DirectoryVerdict::LostEntries { .. })), "M19: {verdict:?}");
 
         let mut disk = copy(&sim.member(3).host);
         let refusal = boot(&mut disk.store, &disk.snapshots, &Boot::Restart).expect_err("M19");
@@ -144,12 +147,12 @@ fn a_copy_without_a_history_id_does_not_start_again_and_is_saved_if_it_has_run()
 #[test]
 fn a_leader_that_does_not_know_the_directory_causes_no_verdict() {
     let Story { mut sim, used, .. } = Story::new();
-    let (term, hello) = hello_for(&mut sim, 3);
+    let hello = hello_for(&mut sim, 3);
 
-    for receiver_birth in [!hello.receiver_birth, 0] {
+    for receiver_directory_id in [!hello.receiver_directory_id, 0] {
         start(&mut sim, 3, copy(&used[2]), &Boot::Restart);
-        let verdict = accuse(&mut sim, 3, (term, HelloExtension { receiver_birth, ..hello }));
-        assert_eq!(verdict, None, "M19: the hello names {receiver_birth:x}");
+        let verdict = accuse(&mut sim, 3, &Hello { receiver_directory_id, ..hello.clone() });
+        assert_eq!(verdict, None, "M19: the hello names {receiver_directory_id:x}");
     }
 }
 
@@ -169,7 +172,7 @@ fn a_suspended_leader_causes_no_verdict_in_a_reverted_majority() {
         sim.settle();
 
         for (id, hello) in hellos {
-            assert_eq!(accuse(&mut sim, id, hello), None, "M19: member {id} has a majority");
+            assert_eq!(accuse(&mut sim, id, &hello), None, "M19: member {id} has a majority");
         }
 
         for id in [2, 3] {
@@ -190,11 +193,11 @@ fn a_leader_that_a_rescue_has_removed_causes_no_verdict_during_the_replay() {
     let rescue = Standalone { keep_cluster_id: true, ..Standalone::new(UncommittedTail::Keep) };
 
     start(&mut sim, 3, copy(&used[2]), &Boot::Standalone(rescue));
-    assert_eq!(accuse(&mut sim, 3, hello), None, "M19: at the rescue");
+    assert_eq!(accuse(&mut sim, 3, &hello), None, "M19: at the rescue");
 
     let rescued = copy(&sim.member(3).host);
     start(&mut sim, 3, rescued, &Boot::Restart);
-    assert_eq!(accuse(&mut sim, 3, hello), None, "M19: at a later start");
+    assert_eq!(accuse(&mut sim, 3, &hello), None, "M19: at a later start");
 }
 
 /// A driver publishes acknowledgements once per tick, so a hello may know less than the next heartbeat.
@@ -205,9 +208,9 @@ fn a_copy_that_only_a_heartbeat_notices_stores_its_verdict() {
 
     for (disks, remedy) in [(unused, Remedy::Replace), (used, Remedy::SaveAndReplace)] {
         start(&mut sim, 3, copy(&disks[2]), &Boot::Restart);
-        greet(&mut sim, 3, hello);
+        greet(&mut sim, 3, &hello);
         let verdict = accuse_by(&mut sim, 3, heartbeat.clone());
-        assert_eq!(verdict.map(Verdict::remedy), Some(remedy), "M19: after a heartbeat");
+        assert_eq!(verdict.map(DirectoryVerdict::remedy), Some(remedy), "M19: after a heartbeat");
     }
 }
 
@@ -215,13 +218,13 @@ fn a_copy_that_only_a_heartbeat_notices_stores_its_verdict() {
 #[test]
 fn a_heartbeat_causes_no_verdict_unless_all_hellos_of_its_sender_name_the_directory() {
     let Story { mut sim, used, .. } = Story::new();
-    let ((term, hello), heartbeat) = early_hello_and_heartbeat(&mut sim, 3);
-    let (own, other) = (hello.receiver_birth, !hello.receiver_birth);
+    let (hello, heartbeat) = early_hello_and_heartbeat(&mut sim, 3);
+    let (own, other) = (hello.receiver_directory_id, !hello.receiver_directory_id);
 
     for named in [&[][..], &[0], &[other], &[own, other], &[other, own]] {
         start(&mut sim, 3, copy(&used[2]), &Boot::Restart);
-        for &receiver_birth in named {
-            greet(&mut sim, 3, (term, HelloExtension { receiver_birth, ..hello }));
+        for &receiver_directory_id in named {
+            greet(&mut sim, 3, &Hello { receiver_directory_id, ..hello.clone() });
         }
         let verdict = accuse_by(&mut sim, 3, heartbeat.clone());
         assert_eq!(verdict, None, "M19: the hellos name {named:x?}");
@@ -239,14 +242,14 @@ fn the_heartbeat_of_a_leader_that_was_left_behind_causes_no_verdict() {
 
     let rescue = Standalone { keep_cluster_id: true, ..Standalone::new(UncommittedTail::Keep) };
     start(&mut sim, 3, copy(&used[2]), &Boot::Standalone(rescue));
-    greet(&mut sim, 3, hello);
+    greet(&mut sim, 3, &hello);
     assert_eq!(accuse_by(&mut sim, 3, heartbeat.clone()), None, "M19: after a rescue");
 
     // The majority forms only after the hello.
     for id in [2, 3] {
         start(&mut sim, id, copy(&used[id as usize - 1]), &Boot::Restart);
     }
-    greet(&mut sim, 3, hello);
+    greet(&mut sim, 3, &hello);
     sim.elect(2);
     assert_eq!(accuse_by(&mut sim, 3, heartbeat), None, "M19: it follows another leader");
 }

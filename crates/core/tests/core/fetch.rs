@@ -105,6 +105,7 @@ fn a_leader_keeps_in_memory_what_some_member_lacks_and_no_more() {
     };
     sim.cut = vec![3];
     assert!(propose(&mut sim, MANY) > (MANY * LINE) as u64, "3 lacks all of them");
+
     sim.cut.clear();
     sim.tick(1);
     sim.settle();
@@ -279,6 +280,7 @@ fn what_is_to_be_applied_is_read_a_piece_at_a_time() {
         assert_eq!(sim.node(1).core.applied(), next - 1);
     }
     assert!(pieces > 3, "{pieces} pieces");
+
     sim.elect(1);
     sim.propose(1, "more");
     sim.settle();

@@ -308,7 +308,7 @@ fn held_commands_take_no_room_from_others_and_the_limits_stay() {
     assert_eq!([4; 3].map(|count| leader.propose(count)), [4, 0, 0]);
     assert_eq!(leader.sim.reports(1).refused, [], "held commands count towards the limit");
 
-    leader.sim.core(1).set_pressure(Some(Busy::Unsynced));
+    leader.sim.core(1).set_backpressure(Some(Busy::Unsynced));
     leader.sim.core(1).poll_effects().expect("it reads nothing");
     leader.sim.poll(1);
     let refused = leader.sim.reports(1).refused.iter();

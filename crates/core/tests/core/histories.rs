@@ -13,27 +13,30 @@ use crate::support::sim::{Sim, founders};
 
 const LEVELS: Levels = Levels::new(5, 0);
 
-/// Three members of which the first leads, and has appended a history id if it `rises`.
-fn cluster(rises: bool) -> Sim {
+/// Three members of which the first leads, and has appended a history id if it `level_upgrades`.
+fn cluster(level_upgrades: bool) -> Sim {
     let mut sim = Sim::new_with(3, 1, |config| config.max_levels(LEVELS));
     sim.elect(1);
-    assert!(!rises || sim.core(1).handle_rise(LEVELS));
+    assert!(!level_upgrades || sim.core(1).handle_level_upgrade(LEVELS));
     sim
 }
 
 #[test]
 fn a_member_takes_no_entry_of_another_history() {
-    for (does_sender_rise, does_receiver_rise) in [(true, true), (true, false), (false, true)] {
-        let [mut sender, mut receiver] = [does_sender_rise, does_receiver_rise].map(|rises| {
-            let mut sim = cluster(rises);
-            for _ in 0..2 - u8::from(rises) {
-                _ = sim.propose(1, "own");
-            }
-            sim.run_heartbeats();
-            sim
-        });
+    for (does_sender_upgrade, does_receiver_upgrade) in [(true, true), (true, false), (false, true)]
+    {
+        let [mut sender, mut receiver] =
+            [does_sender_upgrade, does_receiver_upgrade].map(|level_upgrades| {
+                let mut sim = cluster(level_upgrades);
+                for _ in 0..2 - u8::from(level_upgrades) {
+                    _ = sim.propose(1, "own");
+                }
+                sim.run_heartbeats();
+                sim
+            });
         let bounds = receiver.core(2).log_bounds();
         assert_eq!(sender.core(2).log_bounds(), bounds);
+
         sender.propose(1, "foreign");
         sender.poll(1);
         let sent = sender.net.drain(..).find(|(_, to, _)| *to == 2);
@@ -54,10 +57,14 @@ fn proposals_wait_until_the_history_id_is_committed() {
     assert_eq!(sim.lines(2), ["a"]);
 }
 
-fn birth(member: u64) -> Bytes {
+fn directory_id(member: u64) -> Bytes {
     let id = ProposalId { origin: member, incarnation: 1, sequence: 1 };
-    let update =
-        AttributeUpdate::Publish { member, name: "m".into(), client_urls: Vec::new(), birth: 7 };
+    let update = AttributeUpdate::Publish {
+        member,
+        name: "m".into(),
+        client_urls: Vec::new(),
+        directory_id: 7,
+    };
     Payload::Attributes { id, update }.encode()
 }
 
@@ -66,7 +73,7 @@ fn log_after_a_power_cut() -> MemStore {
     let mut log = MemStore::new();
     boot(&mut log, &MemSnapshots::new(), &Boot::New { id: 1, cluster: founders(3) })
         .expect("it boots");
-    let data = (4..).zip([entry_data(LEVELS, 9), birth(1), birth(2)]);
+    let data = (4..).zip([entry_data(LEVELS, 9), directory_id(1), directory_id(2)]);
     let entries: Vec<_> =
         data.map(|(index, data)| convert::entry(index, 1, EntryType::EntryNormal, data)).collect();
     log.append(&LogBatch { entries: &entries, ..LogBatch::default() }).expect("in memory");
@@ -77,7 +84,7 @@ fn log_after_a_power_cut() -> MemStore {
 fn a_member_knows_the_ids_of_its_whole_log_before_it_replays() {
     let recovered = boot(&mut log_after_a_power_cut(), &MemSnapshots::new(), &Boot::Restart)
         .expect("it restarts");
-    assert_eq!(recovered.known_births().get(&2), Some(&7), "M1");
+    assert_eq!(recovered.known_directory_ids().get(&2), Some(&7), "M1");
     assert_eq!(recovered.history().settled(), Some(History::new(9, 4)));
 }
 

@@ -285,6 +285,7 @@ fn a_probe_takes_its_entries_along_once() {
         }
         let sent = slow.bytes();
         assert!((1..=1_400).contains(&sent), "seed {seed}: {sent} bytes to ask one question");
+
         if lost {
             slow.lane.clear();
             slow.tick();
@@ -307,9 +308,15 @@ fn many_late_answers_repeat_a_lost_probe_once() {
     for _ in 0..5 {
         slow.tick();
     }
-    let questions = slow.lane.len();
-    assert!(questions > 1 && slow.bytes() == 0, "{questions} questions, {} bytes", slow.bytes());
-    for _ in 0..questions {
+    let empty_appends = slow.lane.len();
+
+    assert!(
+        empty_appends > 1 && slow.bytes() == 0,
+        "{empty_appends} questions, {} bytes",
+        slow.bytes()
+    );
+
+    for _ in 0..empty_appends {
         assert!(slow.arrive());
         let full = slow.lane.iter().filter(|message| !message.entries.is_empty()).count();
         assert_eq!(full, 1, "the probe was repeated for each question");
@@ -373,16 +380,16 @@ fn a_snapshot_that_is_not_there_yet_is_asked_for_once_with_each_answer() {
     let peer = slow.peer().expect("a follower");
     assert!(peer.state == PeerState::Replicate && peer.next <= index, "{peer:?}");
 
-    let mut wishes = 0;
+    let mut wanted_snapshots = 0;
     for round in 0..10 {
         for _ in 0..10 {
             let core = slow.sim.core(1);
             assert!(core.poll_effects().expect("it reads").is_none());
             while let Some(event) = core.poll_event() {
-                wishes += usize::from(matches!(event, Event::SnapshotWanted(_)));
+                wanted_snapshots += usize::from(matches!(event, Event::SnapshotWanted(_)));
             }
         }
-        assert!(wishes <= round, "{wishes} wishes after {round} answers");
+        assert!(wanted_snapshots <= round, "{wanted_snapshots} wishes after {round} answers");
 
         slow.sim.tick(1);
         slow.sim.poll(1);

@@ -151,10 +151,12 @@ fn a_former_leader_says_nothing_before_a_committed_change_is_applied() {
     }
     let status = sim.node(1).core.status();
     assert!(status.commit == status.last_index && status.applied < status.commit, "{status:?}");
+
     sim.net.clear();
     let (index, log_term) = (status.last_index, status.term);
     let mut vote =
         Message { from: 3, to: 1, term: status.term + 1, index, log_term, ..Message::default() };
+
     vote.set_msg_type(MessageType::MsgRequestVote);
     vote.set_context("CampaignTransfer".into());
     sim.deliver(3, 1, Packet::Raft(Box::new(vote)));
@@ -166,6 +168,7 @@ fn a_former_leader_says_nothing_before_a_committed_change_is_applied() {
         };
         sim.net.iter().filter(is_vote).count()
     };
+
     assert_eq!(votes(&sim), 0, "it votes in a configuration that is about to change");
     while sim.apply(1) {}
     assert!(sim.node(1).core.applied() == status.commit);

@@ -53,7 +53,7 @@ fn ticks_until_another_leads(mut sim: Sim) -> usize {
 fn a_preferred_member_that_cannot_lead_lets_another_win() {
     assert!(ticks_until_another_leads(cluster(1)) > 3 * ELECTION_TICKS);
     let mut lagging = cluster(1);
-    lagging.core(PREFERRED).set_pressure(Some(Busy::ApplyLag));
+    lagging.core(PREFERRED).set_backpressure(Some(Busy::ApplyLag));
     assert!(ticks_until_another_leads(lagging) <= 2 * ELECTION_TICKS);
 }
 
@@ -86,7 +86,7 @@ fn a_preferred_leader_votes_for_the_target_of_its_transfer() {
 fn a_preferred_follower_that_could_not_lead_is_no_successor() {
     let mut sim = cluster(1);
     for (pressure, successor) in [(Some(Busy::ApplyLag), 2), (None, PREFERRED)] {
-        sim.core(PREFERRED).set_pressure(pressure);
+        sim.core(PREFERRED).set_backpressure(pressure);
         pass_ticks(&mut sim, 1);
         assert_eq!(sim.core(1).successor(), Some(successor));
     }
@@ -101,6 +101,7 @@ fn a_preferred_member_that_returns_to_an_idle_cluster_is_the_successor_once_it_a
         sim.core(1).handle_unreachable(PREFERRED);
         pass_ticks(&mut sim, ticks_away);
         assert_eq!(choices(&mut sim), (Some(2), 1), "away for {ticks_away} ticks");
+
         sim.cut.clear();
         pass_ticks(&mut sim, 2);
         assert_eq!(
@@ -108,6 +109,7 @@ fn a_preferred_member_that_returns_to_an_idle_cluster_is_the_successor_once_it_a
             (Some(PREFERRED), PREFERRED),
             "back after {ticks_away} ticks"
         );
+
         sim.core(1).handle_transfer(PREFERRED).expect("begun");
         sim.settle();
         assert!(leads(&sim, PREFERRED));

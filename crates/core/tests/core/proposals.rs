@@ -100,6 +100,7 @@ fn of_two_proposals_at_one_place_both_arrive() {
     until(&mut sim, |sim| sim.node(1).core.vitals().leader == 2);
     sim.propose(1, "c");
     let is_raft = |(_, _, packet): &(u64, u64, Packet)| matches!(packet, Packet::Raft(_));
+
     while let Some(at) = sim.net.iter().position(|packet| !is_raft(packet)) {
         let (from, to, packet) = sim.net.remove(at).expect("it is there");
         sim.deliver(from, to, packet); // before anything more is known to be committed
@@ -188,19 +189,23 @@ fn a_forward_that_is_accepted_during_an_installation_is_answered() {
     let reply = sim.net.iter().find(|(.., packet)| matches!(packet, Packet::Reply(_)));
     let (from, to, reply) = reply.cloned().expect("the leader has answered");
     sim.cut = vec![3];
+
     for n in 0..4 {
         sim.propose(1, &format!("missed {n}"));
         sim.settle();
     }
+
     sim.snapshot(1);
     sim.cut.clear();
     sim.core(1).handle_unreachable(3);
+
     for _ in 0..20 {
         sim.tick(1);
         sim.deliver_and_write();
     }
     let (third, snapshot) = (sim.node(3).core.status(), sim.node(1).core.status().snapshot_index);
     assert!(third.commit >= snapshot && third.applied < snapshot, "{third:?}");
+
     sim.deliver(from, to, reply);
     sim.run_heartbeats();
     let unknown = ProposeError::OutcomeUnknown(Unknown::Snapshot);
@@ -367,6 +372,7 @@ fn a_new_commit_index_goes_with_the_next_append_or_alone() {
             let Packet::Raft(answer) = packet else { panic!("{packet:?}") };
             sim.core(1).handle_message(from, *answer).expect("an acknowledgement");
         }
+
         if proposals == 1 {
             sim.propose(1, "b");
         }

@@ -132,10 +132,12 @@ fn a_successor_that_still_applies_its_promotion_is_asked_again() {
     sim.tick(1);
     sim.settle();
     sim.change(1, ChangeEntry::new(Change::Promote(2)));
+
     for _ in 0..4 {
         sim.deliver_and_write();
         while sim.apply(1) {}
     }
+
     sim.change(1, ChangeEntry::new(Change::Remove(1)));
     for _ in 0..4 {
         sim.deliver_and_write();
@@ -153,7 +155,7 @@ fn transferring_to_a_leaving_member() -> Sim {
     sim.change(1, ChangeEntry::new(Change::Remove(2)));
     sim.deliver_and_write();
     sim.net.retain(|(from, ..)| *from == 2); // without the answer of member 3, the entry is not committed
-    assert_eq!(sim.core(1).last_words(), [], "it leads");
+    assert_eq!(sim.core(1).final_heartbeats(), [], "it leads");
     sim.core(1).handle_transfer(2).expect("member 2 is active");
     sim
 }
@@ -201,11 +203,11 @@ fn a_leader_that_removes_itself_stops_and_the_rest_elect_another() {
 fn a_leader_that_removed_itself_repeats_it_to_those_who_hold_it() {
     let mut sim = removed_as_leader();
     let Vitals { term, commit, .. } = sim.core(2).vitals();
-    let messages = sim.core(2).last_words();
+    let messages = sim.core(2).final_heartbeats();
     let sent: Vec<_> =
         messages.iter().map(|message| (message.to, message.term, message.commit)).collect();
     assert_eq!(sent, [(1, term, commit), (3, term, commit)]);
-    assert_eq!(sim.core(1).last_words(), [], "it was not removed");
+    assert_eq!(sim.core(1).final_heartbeats(), [], "it was not removed");
     let known = sim.core(1).handle_message(2, messages[0].clone());
     assert!(matches!(known, Err(StepError::Refused(Refused::Removed { from: 2 }))), "{known:?}");
 }

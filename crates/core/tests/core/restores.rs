@@ -44,6 +44,7 @@ fn own_data_commits_the_entries_of_earlier_terms_that_it_holds() {
     sim.deliver_and_write();
     sim.deliver_and_write();
     assert_eq!(sim.core(1).vitals().commit, index);
+
     sim.cut = vec![1];
     let leader = (0..1000).find_map(|_| {
         sim.tick(2);
@@ -53,6 +54,7 @@ fn own_data_commits_the_entries_of_earlier_terms_that_it_holds() {
     });
     let leader = leader.expect("an election");
     assert!(sim.core(leader).vitals().commit < index, "it has heard of the commit");
+
     sim.core(leader).commit_state_applied(index);
     sim.poll(leader);
     assert_eq!(sim.core(leader).vitals().commit, index, "a snapshot waits for a commit (O37)");

@@ -93,6 +93,7 @@ fn an_install_waits_for_a_write_in_flight() {
         sim.deliver_and_write();
         sim.net.iter().find(|(.., packet)| matches!(packet, Packet::Snapshot(..))).cloned()
     });
+
     let (.., snapshot) = snapshot.expect("a snapshot");
     sim.net.clear();
     sim.deliver(1, 3, delayed);
@@ -133,7 +134,7 @@ fn a_log_that_gives_way_to_a_snapshot_is_no_older_copy() {
     assert!(core.durable_index() < acknowledged, "it was not known to be committed");
     let term = core.vitals().term;
     core.handle_acknowledged(term, acknowledged, acknowledged);
-    assert!(core.is_driven(), "a healthy member is to be replaced");
+    assert!(core.is_participating(), "a healthy member is to be replaced");
     sim.settle();
     assert_eq!(sim.lines(3), sim.lines(1));
 }
@@ -263,6 +264,7 @@ fn a_member_that_never_acknowledges_its_snapshot_is_reported_in_the_end() {
     sim.settle();
     sim.snapshot(1);
     sim.join(JOINER, 1);
+
     let mut has_snapshot = false;
     for _ in 0..700 {
         sim.tick(1);

@@ -74,10 +74,12 @@ fn a_snapshot_tells_that_a_proposal_for_a_term_was_not_kept() {
     let bound = sim.propose_in_term(1, term, "a");
     sim.settle();
     sim.elect(2);
+
     for n in 0..8 {
         sim.propose(2, &n.to_string());
         sim.settle();
     }
+
     sim.snapshot(2);
     sim.settle();
     sim.cut.clear();

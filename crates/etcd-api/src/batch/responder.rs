@@ -1,7 +1,7 @@
 //! Answers the calls of a batch loop, and counts them. The shared counters and the clock are used once for a batch.
 
 use std::sync::{
-    Arc,
+    Arc, OnceLock,
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 
 use super::Call;
 use crate::{
-    metrics::{ClientCounts, MethodCounts, OpenCall},
+    metrics::{CallNotes, ClientCounts, EndedCall, Keys, MethodCounts, OpenCall},
     services::Method,
 };
 
@@ -25,6 +25,8 @@ pub(super) struct CountingResponder {
     methods: Vec<MethodTally>,
     received: u64,
     sent: u64,
+    /// The time at which the calls since the last flush count as ended. It is read at the first of them.
+    now: Option<Instant>,
 }
 
 struct MethodTally {
@@ -50,6 +52,7 @@ impl CountingResponder {
             methods: methods.collect(),
             received: 0,
             sent: 0,
+            now: None,
         }
     }
 
@@ -61,7 +64,7 @@ impl CountingResponder {
         for call in calls {
             call.head.since = Some(now);
             self.methods[call.head.method as usize].started += 1;
-            self.received += call.body.len().saturating_sub(MESSAGE_HEADER) as u64;
+            self.received += request_bytes(call);
         }
 
         for method in &mut self.methods {
@@ -76,18 +79,36 @@ impl CountingResponder {
         message: &impl Message,
         reservation: Option<Reservation>,
     ) {
-        self.end(call).succeeded += 1;
-        self.sent += message.encoded_len() as u64;
+        let bytes = message.encoded_len() as u64;
+        self.end(call, bytes, Code::Ok).succeeded += 1;
+        self.sent += bytes;
         self.responder.send(call, message, reservation);
     }
 
-    pub(super) fn error(&mut self, call: &mut Call, error: impl Into<Status>) {
+    pub(super) fn send_error(&mut self, call: &mut Call, error: impl Into<Status>) {
         let status = error.into();
-        self.end(call).counts.handled(status.code()).fetch_add(1, Relaxed);
+        self.end(call, 0, status.code()).counts.handled(status.code()).fetch_add(1, Relaxed);
         self.responder.error(call, status);
     }
 
-    fn end(&mut self, call: &Call) -> &mut MethodTally {
+    fn end(&mut self, call: &Call, response_bytes: u64, code: Code) -> &mut MethodTally {
+        let now = *self.now.get_or_insert_with(Instant::now);
+        let took = now.saturating_duration_since(call.head.since.unwrap_or(now));
+        let path = call.head.method.path();
+        self.counts.busiest.note(call.peer.address().ip(), call.head.user.as_ref(), path);
+        if self.counts.log.wants(took, response_bytes) {
+            self.counts.log.log(&EndedCall {
+                path,
+                address: Some(call.peer.address()),
+                user: call.head.user.as_ref(),
+                keys: Keys::of(path, &call.body).as_ref(),
+                request_bytes: request_bytes(call),
+                response_bytes,
+                took,
+                code,
+            });
+        }
+
         let tally = &mut self.methods[call.head.method as usize];
         if let Some((_, arrivals)) = &mut tally.latency {
             arrivals.extend(call.head.since);
@@ -99,11 +120,19 @@ impl CountingResponder {
     pub(super) fn hand_over(&self, call: &Call) -> OpenCall {
         let method = &self.methods[call.head.method as usize].counts;
         let since = call.head.since.unwrap_or_else(Instant::now);
-        OpenCall::new(&self.counts, method, since, call.deadline)
+        let notes = CallNotes {
+            address: Some(call.peer.address()),
+            user: call.head.user.clone().map(OnceLock::from).unwrap_or_default(),
+            keys: Keys::of(call.head.method.path(), &call.body).into(),
+            request_bytes: request_bytes(call).into(),
+            ..CallNotes::default()
+        };
+        OpenCall::new(&self.counts, method, since, call.deadline, notes)
     }
 
     /// Adds the calls that have ended to the shared counters.
     pub(super) fn flush(&mut self) {
+        self.now = None;
         move_to(&self.counts.sent, &mut self.sent);
         for tally in &mut self.methods {
             if let Some((seconds, arrivals)) = &mut tally.latency
@@ -118,6 +147,10 @@ impl CountingResponder {
             move_to(tally.counts.handled(Code::Ok), &mut tally.succeeded);
         }
     }
+}
+
+fn request_bytes(call: &Call) -> u64 {
+    call.body.len().saturating_sub(MESSAGE_HEADER) as u64
 }
 
 fn move_to(shared: &AtomicU64, local: &mut u64) {

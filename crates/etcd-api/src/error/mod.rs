@@ -7,10 +7,10 @@ pub(crate) use token::TokenFault;
 
 use std::{error::Error as _, sync::Arc};
 
-use oarlock_grpc::LimitWarning;
+use oarlock_grpc::{JobError, LimitWarning};
 use oarlock_kv::{ReadError, Refusal, Rejection, auth::AuthError};
 use oarlock_membership::ChangeError;
-use oarlock_raftnode::{AskError, LevelError};
+use oarlock_raftnode::error::LevelError;
 use tonic::{Code, Status};
 
 /// Why a request failed.
@@ -85,6 +85,33 @@ pub(crate) enum Error {
     /// This member is in quarantine, or is full while the others are not. The request had no effect.
     #[error("oarlock: this member cannot follow its cluster: try another member")]
     CannotFollow,
+    /// This member would deny the request, and may lack the grant or the login that allows it. Nothing was done.
+    #[error(
+        "oarlock: this member is behind its cluster, and cannot tell whether the request is allowed: try again, or \
+         try another member"
+    )]
+    RightsUnknown,
+    /// The system gives this member no thread for the request. Nothing was done.
+    #[error("oarlock: this member cannot start a thread: try again, or raise its limit of threads")]
+    NoThread,
+    /// The files of the only voter were deleted. The request had no effect.
+    #[error(
+        "oarlock: this member's data directory was deleted, so it refuses writes: do not stop it before you have saved \
+         a backup; its log has the commands"
+    )]
+    DataDeleted,
+    /// No leader has confirmed that a backup would have every acknowledged write.
+    #[error(
+        "oarlock: no leader confirms that this member has every acknowledged write: save the backup from another \
+         member, or try again"
+    )]
+    BackupUnconfirmed,
+    /// The member has not caught up since its start, so its backup may have outdated users.
+    #[error(
+        "oarlock: this member has not reached a leader since its start, so its users may be out of date: start the \
+         other members, or stop this one and run `oarlock snapshot export FILE --data-dir DIR`"
+    )]
+    BackupBeforeCatchUp,
     /// The lease would last longer than etcd allows.
     #[error("etcdserver: too large lease TTL")]
     LeaseTooLong,
@@ -124,6 +151,14 @@ pub(crate) enum Error {
     /// The peer URLs are malformed.
     #[error("etcdserver: given member URLs are invalid")]
     BadUrls,
+    /// A member would have more peer URLs than the limit.
+    #[error(
+        "oarlock: a member can have at most {max} peer URLs: give one for each network that it is in"
+    )]
+    TooManyUrls {
+        /// The limit.
+        max: usize,
+    },
     /// The change would leave fewer started members than a quorum.
     #[error("etcdserver: re-configuration failed due to not enough started members")]
     NotEnoughStarted,
@@ -148,9 +183,6 @@ pub(crate) enum Error {
     /// The cluster is not at the level that the request needs. Nothing was done.
     #[error("oarlock: {0}")]
     Level(LevelError),
-    /// The leader's version does not answer the questions of other members. Nothing was done.
-    #[error("oarlock: {0}")]
-    LeaderTooOld(AskError),
     /// A command got a reply of another kind. This is a bug.
     #[error("oarlock: the answer does not fit")]
     WrongReply,
@@ -204,6 +236,7 @@ impl Error {
             // etcd has no code for these.
             Self::NoPasswordUser | Self::PasswordTooLong | Self::VerifyOnly => Code::Unknown,
             Self::Crypto(_) => Code::Internal,
+            Self::TooManyUrls { .. } => Code::InvalidArgument,
             Self::TooLarge | Self::BadUrls | Self::AuthFailed | Self::PermissionNotGiven => {
                 Code::InvalidArgument
             }
@@ -219,8 +252,9 @@ impl Error {
             | Self::Unhealthy
             | Self::DiskFull
             | Self::CannotFollow
+            | Self::RightsUnknown
+            | Self::NoThread
             | Self::ChangePending
-            | Self::LeaderTooOld(_)
             | Self::Level(_) => Code::Unavailable,
 
             Self::MemberNotFound => Code::NotFound,
@@ -229,6 +263,9 @@ impl Error {
             // As in etcd. With `Unavailable`, its clients would try again, and interrupt writes again.
             Self::TransferTimedOut => Code::Unknown,
             Self::NotLeader
+            | Self::DataDeleted
+            | Self::BackupUnconfirmed
+            | Self::BackupBeforeCatchUp
             | Self::NotSupportedForLearner
             | Self::BadTransferee
             | Self::MemberExists
@@ -275,6 +312,15 @@ fn auth_code(error: AuthError) -> Code {
         | AuthError::OldRevision
         | AuthError::InvalidManagement => Code::InvalidArgument,
         _ => Code::FailedPrecondition,
+    }
+}
+
+impl From<JobError> for Error {
+    fn from(error: JobError) -> Self {
+        match error {
+            JobError::NoThread(_) => Self::NoThread,
+            JobError::Panicked => Self::Refused(error.to_string()),
+        }
     }
 }
 

@@ -1,8 +1,7 @@
 //! The node's errors, as clients get them.
 
-use oarlock_raftnode::{
-    AskError, Busy, ChangeMembersError, ProposeError, ReadError, TransferError,
-};
+use oarlock_raftnode::error::{AskError, Busy, ChangeMembersError, TransferError};
+use oarlock_raftnode::{ProposeError, ReadError};
 
 use super::Error;
 
@@ -48,7 +47,6 @@ impl From<AskError> for Error {
             AskError::TooLarge { .. } | AskError::TooLargeForLeader => Self::TooLarge,
             AskError::Busy(_) => Self::TooManyRequests,
             AskError::Stopped => Self::Stopped,
-            AskError::Unsupported { .. } => Self::LeaderTooOld(error),
             _ => Self::TimedOut,
         }
     }
@@ -83,7 +81,7 @@ impl From<TransferError> for Error {
 #[cfg(test)]
 mod tests {
     use oarlock_membership::ChangeError;
-    use oarlock_raftnode::{Busy, Unknown};
+    use oarlock_raftnode::error::{Busy, Unknown};
     use tonic::{Code, Status};
 
     use super::*;

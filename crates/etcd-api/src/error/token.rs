@@ -5,7 +5,7 @@
 pub(crate) enum TokenFault {
     #[error(
         "this member does not know the token: it has expired (--auth-token-ttl), or is from before the member's start, \
-         or from another cluster"
+         or from another cluster; if it is new, the members' clocks differ: synchronize them"
     )]
     Unknown,
     #[error("the token's user was deleted or has another password, or users were disabled since")]
@@ -27,8 +27,10 @@ pub(crate) enum TokenFault {
     Signature,
     #[error("the token lacks a valid username, revision or exp")]
     Claims,
-    #[error("the token has expired by this member's clock")]
+    #[error(
+        "the token has expired by this member's clock; if it is new, synchronize the members' clocks"
+    )]
     Expired,
-    #[error("the token is not valid yet by this member's clock")]
+    #[error("the token is not valid yet by this member's clock: synchronize the members' clocks")]
     NotYetValid,
 }

@@ -1,7 +1,7 @@
 //! Reads a JSON object as the protobuf message that it stands for.
 //!
-//! The message's bytes are written while the JSON is read. They never take more room than the JSON itself, whatever it
-//! holds.
+//! The message's bytes are written while the JSON is read. They take at most four times the room of the JSON, as for
+//! a list of `-1`, so the limit on the body bounds them.
 
 use std::fmt;
 

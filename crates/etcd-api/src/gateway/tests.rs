@@ -138,6 +138,7 @@ fn tokens_and_metadata_reach_grpc() {
             .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
         metadata(&pairs.collect())
     };
+
     for token in ["Bearer abc.1", "abc.1"] {
         assert_eq!(headers(&[("authorization", token)])["token"], "abc.1");
     }

@@ -1,5 +1,4 @@
-//! Restricts browsers' access to HTTP on the client port, by their origin and by the host name that they use. gRPC is
-//! not restricted, because browsers do not speak it.
+//! Restricts browsers' access to the ports for clients and metrics, by their origin and by the host name that they use.
 
 use std::sync::Arc;
 
@@ -19,36 +18,59 @@ use axum::{
 
 use crate::services::speaks_grpc;
 
-/// Names that are compared without regard to case. An empty list allows all names.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// Names that are compared without regard to case. The name `*` stands for all.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AllowList(Arc<[String]>);
 
 impl AllowList {
-    /// Allows `names`, or all if there are none.
+    /// Allows `names`.
     pub fn new(names: &[String]) -> Self {
         Self(names.into())
     }
 
     fn allow_all(&self) -> bool {
-        self.0.is_empty()
+        self.0.iter().any(|known| known == "*")
     }
 
-    fn allow(&self, name: &str) -> bool {
-        self.allow_all() || self.0.iter().any(|known| known.eq_ignore_ascii_case(name))
+    fn allow(&self, name: &[u8]) -> bool {
+        self.allow_all() || self.0.iter().any(|known| known.as_bytes().eq_ignore_ascii_case(name))
     }
 }
 
-/// The allowed origins and host names. The default allows all.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The allowed origins and host names. The default allows no origin, and all host names.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrowserAccess {
-    /// The origins whose pages may read answers.
+    /// The origins whose pages may send requests.
     pub origins: AllowList,
     /// The names by which clients may call the server. A web site that resolves its own name to the server's
-    /// address could otherwise use the API through its visitors' browsers (CVE-2018-5702).
+    /// address could otherwise read pages through its visitors' browsers (CVE-2018-5702).
     pub hosts: AllowList,
 }
 
-/// Applies the rules to a request and its answer.
+impl Default for BrowserAccess {
+    fn default() -> Self {
+        Self { origins: AllowList::new(&[]), hosts: AllowList::new(&["*".to_owned()]) }
+    }
+}
+
+/// Refuses a request from a web page whose origin is not listed (S10). An origin that equals the host is no exception,
+/// because a site can resolve its own name to this server.
+pub(crate) async fn check_origin(
+    State(access): State<BrowserAccess>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let mut origins = request.headers().get_all(ORIGIN).iter();
+    if let Some(origin) = origins.find(|origin| !access.origins.allow(origin.as_bytes())) {
+        let reason = format!(
+            "oarlock does not serve web pages of the origin {origin:?}: add it to --cors\n"
+        );
+        return (StatusCode::FORBIDDEN, reason).into_response();
+    }
+    next.run(request).await
+}
+
+/// Checks the host name of a request over HTTP, and lets the page that has sent it read the answer.
 pub(crate) async fn control(
     State(access): State<BrowserAccess>,
     request: Request,
@@ -59,7 +81,7 @@ pub(crate) async fn control(
     }
 
     let host = host(&request);
-    if !access.hosts.allow(&host) {
+    if !access.hosts.allow(host.as_bytes()) {
         let reason = format!(
             "oarlock does not answer to the host name {host:?}: add it to --host-whitelist, or use another name\n"
         );
@@ -88,8 +110,7 @@ impl BrowserAccess {
         if self.origins.allow_all() {
             return Some(HeaderValue::from_static("*"));
         }
-        let origin = headers.get(ORIGIN)?;
-        self.origins.allow(origin.to_str().ok()?).then(|| origin.clone())
+        headers.get(ORIGIN).filter(|origin| self.origins.allow(origin.as_bytes())).cloned()
     }
 }
 
@@ -103,15 +124,19 @@ fn host(request: &Request) -> String {
 
 #[cfg(test)]
 mod tests {
+    use oarlock_etcd_proto::etcdserverpb::{PutRequest, kv_client::KvClient};
+    use oarlock_kv::Store;
+
     use super::*;
     use crate::{
         gateway::{self, tests::client::request},
+        node::Backend,
         services::tests::{LIMITS, Served},
     };
 
     async fn served(origins: &str, hosts: &str) -> Served {
         let list = |names: &str| {
-            let names = names.split(',').map(str::trim).filter(|name| *name != "*");
+            let names = names.split(',').map(str::trim).filter(|name| !name.is_empty());
             AllowList::new(&names.map(str::to_owned).collect::<Vec<_>>())
         };
         let access = BrowserAccess { origins: list(origins), hosts: list(hosts) };
@@ -126,7 +151,7 @@ mod tests {
             ("*", "", Some("*")),
             ("*", page, Some("*")),
             ("https://b.example,https://a.example", page, Some("https://a.example")),
-            ("https://b.example", page, None),
+            ("", "", None),
             ("https://b.example", "", None),
         ] {
             let served = served(origins, "*").await;
@@ -150,6 +175,30 @@ mod tests {
                 let methods = "access-control-allow-methods: post, get, options, put, delete";
                 assert_eq!(answer.head.contains(methods), expected.is_some());
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_page_of_another_origin_is_refused_before_any_work() {
+        for listed in ["", "https://b.example"] {
+            let served = served(listed, "*").await;
+            for origin in ["https://a.example", "http://db", "null", "", "https://b.example.net"] {
+                let headers = format!("Host: db\r\nOrigin: {origin}\r\n");
+                for (method, path) in
+                    [("POST", "/v3/kv/put"), ("OPTIONS", "/v3/kv/put"), ("GET", "/health")]
+                {
+                    let answer =
+                        request(&served, method, path, &headers, r#"{"key":"YQ=="}"#).await;
+                    assert_eq!(answer.status, 403, "S10: {method} {path} from {origin:?}");
+                    assert!(answer.body.contains("add it to --cors"), "{}", answer.body);
+                }
+            }
+
+            let mut client = KvClient::new(served.channel.clone());
+            let mut put = tonic::Request::new(PutRequest { key: "a".into(), ..Default::default() });
+            put.metadata_mut().insert("origin", "http://db".try_into().expect("text"));
+            client.put(put).await.expect_err("S10: gRPC from a page");
+            assert_eq!(served.fake.kv().with(Store::revision), 1, "S10: a page has written");
         }
     }
 

@@ -91,6 +91,9 @@ async fn complaint(backend: &impl Backend, quota: Option<u64>, query: &str) -> O
         return None;
     }
 
+    if backend.is_last_copy() {
+        return Some("DATA DELETED".to_owned());
+    }
     if vitals.leader == 0 {
         return Some("RAFT NO LEADER".to_owned());
     }
@@ -106,13 +109,8 @@ async fn complaint(backend: &impl Backend, quota: Option<u64>, query: &str) -> O
     awaits_promotion.then(|| "AWAITING PROMOTION".to_owned())
 }
 
-/// The names and values in a query. A name alone has an empty value.
-fn parameters(query: &str) -> impl Iterator<Item = (&str, &str)> {
-    query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-}
-
 fn has_parameter(query: &str, name: &str, value: &str) -> bool {
-    parameters(query).any(|parameter| parameter == (name, value))
+    form_urlencoded::parse(query.as_bytes()).any(|(key, given)| key == name && given == value)
 }
 
 /// A linearizable read, which needs a majority.
@@ -143,7 +141,7 @@ async fn run<B: Backend>(
         }
     }
 
-    let is_verbose = parameters(&query).any(|(name, _)| name == "verbose");
+    let is_verbose = form_urlencoded::parse(query.as_bytes()).any(|(name, _)| name == "verbose");
     if is_healthy && !is_verbose {
         report.clear();
     }
@@ -195,6 +193,9 @@ impl Check {
         let id = backend.vitals().member_id;
         match self {
             Self::DataCorruption if backend.vitals().is_quarantined => Err(CheckError::Quarantined),
+            Self::DataCorruption if backend.is_last_copy() => {
+                Err(CheckError::Read(Error::DataDeleted))
+            }
             Self::LinearizableRead if backend.sheds_clients() => {
                 Err(CheckError::Read(Error::CannotFollow))
             }
@@ -268,7 +269,9 @@ mod tests {
         served.fake.fail(Error::TimedOut);
         assert_eq!(ask(&served, "/readyz").await, unwell(failed));
         served.fake.fail(Error::TimedOut);
-        assert_eq!(ask(&served, "/readyz?exclude=linearizable_read").await, ok("ok\n"));
+        for path in ["/readyz?exclude=linearizable_read", "/readyz?%65xclude=linearizable%5Fread"] {
+            assert_eq!(ask(&served, path).await, ok("ok\n"), "{path}");
+        }
         let health = r#"{"health":"false","reason":"RANGE ERROR:etcdserver: request timed out"}"#;
         assert_eq!(ask(&served, "/health").await, unwell(health));
 

@@ -7,7 +7,7 @@ pub(crate) mod health;
 
 use axum::{
     Router,
-    extract::State,
+    extract::{Request, State},
     http::{StatusCode, Uri, header::CONTENT_TYPE},
     middleware,
     response::{IntoResponse, Response},
@@ -17,18 +17,20 @@ use serde::Serialize;
 
 use crate::{
     node::Observed,
+    services::Api,
+    validation::Caller,
     version::{API_VERSION, CLUSTER_VERSION},
 };
 
 /// The endpoints. `quota` is the size of keys and values, in bytes, from which puts are refused.
-pub(crate) fn routes<B: Observed>(backend: B, quota: Option<u64>) -> Router {
+pub(crate) fn routes<B: Observed>(backend: B, api: Api<B>, quota: Option<u64>) -> Router {
     Router::new()
         .route("/version", get(version))
         .route("/v2", any(no_v2))
         .route("/v2/", any(no_v2))
         .route("/v2/{*path}", any(no_v2))
         .route("/debug/raft/status", get(raft_status::<B>))
-        .with_state(backend.clone())
+        .with_state((backend.clone(), api))
         .merge(monitoring_routes(backend, quota))
 }
 
@@ -60,12 +62,21 @@ pub(crate) struct ClientRoutes {
 }
 
 impl ClientRoutes {
-    /// `access` applies to `http`, and to unknown paths.
-    pub(crate) fn new(grpc: Router, http: Router, access: BrowserAccess) -> Self {
-        let control = middleware::from_fn_with_state(access, access::control);
+    /// The host names in `access` apply to `http`, and to unknown paths. The origins apply to all requests.
+    pub(crate) fn new(grpc: Router, http: Router, access: &BrowserAccess) -> Self {
+        let control = middleware::from_fn_with_state(access.clone(), access::control);
         let beside = http.clone().fallback_service(grpc.clone()).layer(control.clone());
-        Self { both: grpc.clone().reset_fallback().merge(beside), http: http.layer(control), grpc }
+        Self {
+            both: for_listed_origins(grpc.clone().reset_fallback().merge(beside), access),
+            http: for_listed_origins(http.layer(control), access),
+            grpc: for_listed_origins(grpc, access),
+        }
     }
+}
+
+/// Lets `routes` refuse the web pages that `access` does not list.
+pub(crate) fn for_listed_origins(routes: Router, access: &BrowserAccess) -> Router {
+    routes.layer(middleware::from_fn_with_state(access.clone(), access::check_origin))
 }
 
 const JSON: &str = "application/json";
@@ -114,6 +125,12 @@ async fn metrics<B: Observed>(State(backend): State<B>) -> Response {
     body(StatusCode::OK, PROMETHEUS, backend.metrics().await)
 }
 
-async fn raft_status<B: Observed>(State(backend): State<B>) -> Response {
-    body(StatusCode::OK, JSON, backend.debug_status().await)
+/// A digest lets its reader test guesses of a value, so only a caller that may ask for `Hash` sees it (U11).
+async fn raft_status<B: Observed>(
+    State((backend, api)): State<(B, Api<B>)>,
+    request: Request,
+) -> Response {
+    let (head, _) = request.into_parts();
+    let caller = Caller::of_request(&head.headers, head.extensions);
+    body(StatusCode::OK, JSON, backend.debug_status(|| api.may_see_digests(&caller)).await)
 }

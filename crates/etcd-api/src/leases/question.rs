@@ -127,7 +127,7 @@ async fn ask_once(backend: &impl Backend, question: &LeaseQuestion) -> Result<Le
 /// Answers other members until the node has ended.
 pub(crate) async fn answer_members(
     backend: impl Backend,
-    mut questions: UnboundedReceiver<oarlock_raftnode::Question>,
+    mut questions: UnboundedReceiver<oarlock_raftnode::requests::Question>,
 ) {
     while let Some(question) = questions.recv().await {
         let backend = backend.clone();

@@ -2,12 +2,14 @@
 
 use std::{
     error::Error,
+    net::SocketAddr,
     pin::Pin,
     sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use axum::{
@@ -17,10 +19,11 @@ use axum::{
 };
 use hyper::body::{Frame, SizeHint};
 use oarlock_grpc::MessagePosition;
+use oarlock_kv::auth::Identity;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::{ClientCounts, MethodCounts};
+use super::{ClientCounts, EndedCall, Keys, MethodCounts};
 
 /// A call that was counted as started. It is counted as handled exactly once: when this is dropped.
 pub(crate) struct OpenCall {
@@ -29,9 +32,20 @@ pub(crate) struct OpenCall {
     since: Instant,
     /// When its answer is dropped for lack of time, if not by a layer inside this one.
     deadline: Option<Instant>,
-    /// Whether the request broke off. The status that follows reaches no client, and is no failure of the server.
-    is_abandoned: Arc<AtomicBool>,
+    notes: Arc<CallNotes>,
+    response_bytes: u64,
     code: Option<Code>,
+}
+
+/// What the layers and the handler of a call find out about it. They get it from the request's extensions.
+#[derive(Debug, Default)]
+pub(crate) struct CallNotes {
+    pub(crate) address: Option<SocketAddr>,
+    pub(crate) user: OnceLock<Identity>,
+    pub(crate) keys: OnceLock<Option<Keys>>,
+    pub(crate) request_bytes: AtomicU64,
+    /// Whether the request broke off. The status that follows reaches no client, and is no failure of the server.
+    pub(crate) is_abandoned: AtomicBool,
 }
 
 impl OpenCall {
@@ -40,20 +54,52 @@ impl OpenCall {
         method: &Arc<MethodCounts>,
         since: Instant,
         deadline: Option<Instant>,
+        notes: CallNotes,
     ) -> Self {
         Self {
             counts: Arc::clone(counts),
             method: Arc::clone(method),
             since,
             deadline,
-            is_abandoned: Arc::default(),
+            notes: Arc::new(notes),
+            response_bytes: 0,
             code: None,
         }
     }
 
+    pub(crate) fn notes(&self) -> Arc<CallNotes> {
+        Arc::clone(&self.notes)
+    }
+
+    fn log(&self, took: Duration, code: Code) {
+        let CallNotes { address, user, keys, request_bytes, .. } = &*self.notes;
+        let request_bytes = request_bytes.load(Relaxed);
+        let response_bytes = self.response_bytes;
+        if !self.method.is_unary() {
+            return;
+        }
+
+        if let Some(address) = address {
+            self.counts.busiest.note(address.ip(), user.get(), self.method.path);
+        }
+        if !self.counts.log.wants(took, request_bytes.max(response_bytes)) {
+            return;
+        }
+        self.counts.log.log(&EndedCall {
+            path: self.method.path,
+            address: *address,
+            user: user.get(),
+            keys: keys.get().and_then(Option::as_ref),
+            request_bytes,
+            response_bytes,
+            took,
+            code,
+        });
+    }
+
     /// Counts the bytes of the request as they are read.
     pub(crate) fn request(&self, body: Body) -> Body {
-        let side = Side::Request(Arc::clone(&self.counts), Arc::clone(&self.is_abandoned));
+        let side = Side::Request(Arc::clone(&self.counts), self.notes());
         Body::new(CountedBody { body, side, framing: MessagePosition::default() })
     }
 
@@ -74,7 +120,7 @@ impl Drop for OpenCall {
     fn drop(&mut self) {
         let now = Instant::now();
         let code = match self.code {
-            _ if self.is_abandoned.load(Relaxed) => Code::Cancelled,
+            _ if self.notes.is_abandoned.load(Relaxed) => Code::Cancelled,
             Some(code) => code,
             None if self.deadline.is_some_and(|deadline| deadline <= now) => Code::DeadlineExceeded,
             None => Code::Cancelled,
@@ -83,6 +129,7 @@ impl Drop for OpenCall {
             seconds.observe((now - self.since).as_secs_f64());
         }
         self.method.handled(code).fetch_add(1, Relaxed);
+        self.log(now - self.since, code);
     }
 }
 
@@ -97,7 +144,7 @@ struct CountedBody {
 }
 
 enum Side {
-    Request(Arc<ClientCounts>, Arc<AtomicBool>),
+    Request(Arc<ClientCounts>, Arc<CallNotes>),
     /// `None` after the status.
     Response(Option<OpenCall>),
 }
@@ -115,15 +162,17 @@ impl HttpBody for CountedBody {
         let bytes = frame.and_then(Frame::data_ref).map(|data| self.framing.message_bytes(data));
 
         match (&mut self.side, bytes) {
-            (Side::Request(counts, _), Some(bytes)) => {
+            (Side::Request(counts, notes), Some(bytes)) => {
+                notes.request_bytes.fetch_add(bytes, Relaxed);
                 counts.received.fetch_add(bytes, Relaxed);
             }
-            (Side::Request(_, is_abandoned), None) => {
+            (Side::Request(_, notes), None) => {
                 if matches!(&next, Some(Err(error)) if !is_refusal(error)) {
-                    is_abandoned.store(true, Relaxed);
+                    notes.is_abandoned.store(true, Relaxed);
                 }
             }
             (Side::Response(Some(call)), Some(bytes)) => {
+                call.response_bytes += bytes;
                 call.counts.sent.fetch_add(bytes, Relaxed);
             }
             (Side::Response(call), _) => {
@@ -164,7 +213,9 @@ mod tests {
     async fn a_call_without_an_answer_is_cancelled_unless_its_time_is_over() {
         let counts = Arc::new(ClientCounts::new(false));
         let method = counts.method("/etcdserverpb.KV/Put").expect("a method");
-        let open = |deadline| OpenCall::new(&counts, method, Instant::now(), deadline);
+        let open = |deadline| {
+            OpenCall::new(&counts, method, Instant::now(), deadline, CallNotes::default())
+        };
         let handled = || {
             [Code::Cancelled, Code::DeadlineExceeded, Code::Unknown]
                 .map(|code| method.handled(code).load(Relaxed))

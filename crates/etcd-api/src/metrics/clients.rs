@@ -1,15 +1,18 @@
 //! What clients ask of this member: calls by method and code, bytes, reads, watches and health checks.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use oarlock_etcd_proto::schema::{METHODS, Method};
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounterVec, Opts};
 use tonic::Code;
 
-use super::Page;
+use super::{Page, RequestLog, busiest::BusiestClient};
 use crate::replica::OperationCounts;
 
 /// The codes by their numbers, as grpc-go spells them.
@@ -75,12 +78,14 @@ pub(crate) struct ClientCounts {
     watchers: AtomicU64,
     /// The answers of `/health`: the failures, then the successes.
     health: [AtomicU64; 2],
+    pub(crate) log: RequestLog,
+    pub(crate) busiest: BusiestClient,
 }
 
 /// The counts of one method.
 #[derive(Debug)]
 pub(crate) struct MethodCounts {
-    path: &'static str,
+    pub(super) path: &'static str,
     /// The values of [`LABELS`].
     labels: [&'static str; 3],
     pub(crate) started: AtomicU64,
@@ -130,7 +135,14 @@ impl ClientCounts {
             watch_streams: AtomicU64::new(0),
             watchers: AtomicU64::new(0),
             health: Default::default(),
+            log: RequestLog::new(Duration::MAX),
+            busiest: BusiestClient::default(),
         }
+    }
+
+    /// Warns of unary calls that take longer than `slow`.
+    pub(crate) fn warning_after(self, slow: Duration) -> Self {
+        Self { log: RequestLog::new(slow), ..self }
     }
 
     pub(crate) fn method(&self, path: &str) -> Option<&Arc<MethodCounts>> {

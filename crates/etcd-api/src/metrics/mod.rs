@@ -4,7 +4,10 @@
 //! for each request. The calls of clients are recorded here. The help texts are the table of `docs/operate/metrics.md`.
 
 mod call;
-pub(crate) use call::OpenCall;
+pub(crate) use call::{CallNotes, OpenCall};
+
+mod certificates;
+use certificates::Certificates;
 
 mod clients;
 pub(crate) use clients::{ClientCounts, MethodCounts, WatchGauge};
@@ -16,16 +19,21 @@ mod leases;
 mod node;
 mod process;
 
+mod busiest;
+mod request_log;
+pub(crate) use request_log::{EndedCall, Keys, RequestLog};
+
 use std::{
     cell::RefCell,
     time::{Duration, SystemTime},
 };
 
 use oarlock_grpc::RefusalCounters;
+use oarlock_transport::tls::Tls;
 use oarlock_wal::Observer;
 use prometheus::{
-    Encoder, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
-    Registry, TextEncoder, core::Collector, exponential_buckets,
+    Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
+    TextEncoder, core::Collector, exponential_buckets,
 };
 
 use crate::{
@@ -44,12 +52,13 @@ pub struct Metrics {
     refusals: Refusals,
     repairs: IntCounter,
     set_aside: IntGauge,
+    certificates: Certificates,
 }
 
 /// The values of the other metrics at the time of the request.
 pub(crate) struct Reading<'a> {
     pub(crate) id: u64,
-    pub(crate) node: &'a oarlock_raftnode::Metrics,
+    pub(crate) node: &'a oarlock_raftnode::status::Metrics,
     pub(crate) log_bytes: u64,
     pub(crate) log_written: u64,
     /// The bytes that count towards the quota.
@@ -98,6 +107,7 @@ impl Metrics {
             refusals: Refusals::default(),
             repairs,
             set_aside,
+            certificates: Certificates::default(),
         })
     }
 
@@ -109,6 +119,17 @@ impl Metrics {
     /// Records whether the data of an earlier repair is on the member's disks.
     pub fn report_set_aside(&self, exists: bool) {
         self.set_aside.set(exists.into());
+    }
+
+    /// Reports the dates of the certificates of a `port`, which is `client` or `peer`.
+    pub fn report_certificates(&self, port: &'static str, tls: Option<&Tls>) {
+        if let Some(tls) = tls {
+            self.certificates.set(port, tls.clone());
+        }
+    }
+
+    pub(crate) const fn certificates(&self) -> &Certificates {
+        &self.certificates
     }
 
     /// The quota in bytes, if there is one.
@@ -136,9 +157,7 @@ impl Metrics {
             registry.register(metric)?;
         }
 
-        let mut text = Vec::new();
-        TextEncoder::new().encode(&registry.gather(), &mut text)?;
-        Ok(node::without_twin_counters(&String::from_utf8_lossy(&text)))
+        TextEncoder::new().encode_to_string(&registry.gather())
     }
 
     fn page(&self, reading: &Reading<'_>) -> prometheus::Result<Page> {
@@ -153,6 +172,7 @@ impl Metrics {
         page.conditions(reading.id, &reading.conditions)?;
         page.sizes(reading, self.quota_bytes)?;
         page.leases(reading.lease_count, &reading.leases)?;
+        page.certificates(&self.certificates)?;
 
         page.counters(
             "oarlock_clients_refused_total",
@@ -253,7 +273,7 @@ impl Page {
 
         self.gauge(
             "etcd_mvcc_db_total_size_in_bytes",
-            "Bytes of keys, values and history, which count towards the quota.",
+            "Bytes of keys, values, history and users, which count towards the quota.",
             reading.state_bytes,
         )?;
         self.gauge(

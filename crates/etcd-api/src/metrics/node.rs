@@ -25,23 +25,6 @@ const HELP: [(&str, &str); 3] = [
     ),
 ];
 
-/// The beginning of the names that exist with and without `_total`: etcd's lack the suffix, which earlier releases had.
-const TWINS: &str = "etcd_network_snapshot_";
-
-/// Declares those counters as untyped. Readers add `_total` to a counter, or take it off, and would see each twice. The
-/// encoder does not know that type.
-pub(super) fn without_twin_counters(page: &str) -> String {
-    let mut text = String::with_capacity(page.len());
-    for line in page.split_inclusive('\n') {
-        let is_twin = line.strip_prefix("# TYPE ").is_some_and(|name| name.starts_with(TWINS));
-        match line.strip_suffix("counter\n") {
-            Some(head) if is_twin => text.extend([head, "untyped\n"]),
-            _ => text.push_str(line),
-        }
-    }
-    text
-}
-
 /// A metric whose values were read already.
 struct Collected(Desc, MetricFamily);
 
@@ -57,7 +40,7 @@ impl Collector for Collected {
 
 impl Page {
     /// Adds the node's metrics that the page lacks, without the labels that tell nodes apart: etcd's series have none.
-    pub(super) fn node(&self, node: &oarlock_raftnode::Metrics) -> prometheus::Result<()> {
+    pub(super) fn node(&self, node: &oarlock_raftnode::status::Metrics) -> prometheus::Result<()> {
         for (about, mut family) in node.desc().into_iter().zip(node.collect()) {
             let name = &about.fq_name;
             let labels = &about.variable_labels;
@@ -73,14 +56,9 @@ impl Page {
 
             let help =
                 HELP.iter().find(|(of, _)| of == name).map_or(&*about.help, |(_, help)| help);
-            let is_twin = name.starts_with(TWINS) && !name.ends_with("_total");
-            let alias = is_twin.then(|| format!("{name}_total"));
-            for name in alias.into_iter().chain([name.clone()]) {
-                family.set_name(name.clone());
-                family.set_help(help.to_owned());
-                let about = Desc::new(name, help.to_owned(), labels.clone(), HashMap::new())?;
-                self.add(Collected(about, family.clone()));
-            }
+            family.set_help(help.to_owned());
+            let about = Desc::new(name.clone(), help.to_owned(), labels.clone(), HashMap::new())?;
+            self.add(Collected(about, family));
         }
         Ok(())
     }

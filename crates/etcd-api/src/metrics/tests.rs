@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use oarlock_kv::pb::{AlarmMember, AlarmType};
 use oarlock_membership::Cluster;
+use oarlock_raftnode::apply::ApplyQueue;
 use oarlock_raftnode::bootstrap::{Boot, boot};
-use oarlock_raftnode::{ApplyQueue, Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle};
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
+use oarlock_raftnode::{Config, NodeBuilder, NodeHandle};
 use oarlock_transport::MemNetwork;
 
 use super::*;
@@ -18,7 +20,12 @@ fn node() -> (NodeHandle<()>, ApplyQueue<()>) {
     let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
     let recovered = boot(&mut log, &snapshots, &Boot::New { id, cluster }).expect("it boots");
     let transport = Arc::new(MemNetwork::new(1).endpoint(recovered.identity()));
-    let builder = NodeBuilder::new(Config::new(), recovered, Box::new(log), Arc::new(snapshots));
+    let builder = NodeBuilder::new(
+        Config::new().founding_delay(std::time::Duration::ZERO),
+        recovered,
+        Box::new(log),
+        Arc::new(snapshots),
+    );
     let started = builder.start_handoff(0, |handler| {
         transport.start(handler);
         Ok(transport)
@@ -27,7 +34,7 @@ fn node() -> (NodeHandle<()>, ApplyQueue<()>) {
 }
 
 fn reading<'a>(
-    node: &'a oarlock_raftnode::Metrics,
+    node: &'a oarlock_raftnode::status::Metrics,
     applied: &'a OperationCounts,
     clients: &'a ClientCounts,
 ) -> Reading<'a> {
@@ -150,14 +157,6 @@ fn the_table_in_the_docs_lists_every_metric() {
         table == rows.concat(),
         "docs/operate/metrics.md is outdated: run this test with OARLOCK_BLESS=1. It lacks {missing:#?}"
     );
-}
-
-#[test]
-fn a_counter_with_two_names_is_untyped() {
-    let page = |kind| {
-        format!("# TYPE a_total counter\n# TYPE etcd_network_snapshot_send_success {kind}\nb 1\n")
-    };
-    assert_eq!(node::without_twin_counters(&page("counter")), page("untyped"));
 }
 
 #[test]

@@ -100,6 +100,16 @@ pub(crate) trait Backend: Clone + Send + Sync + 'static {
     /// The present values.
     fn vitals(&self) -> Vitals;
 
+    /// Whether this member knows a leader. A learner never forgets its leader, so it has to be connected to it.
+    fn has_leader(&self) -> impl Future<Output = bool> + Send {
+        async { self.vitals().leader != 0 }
+    }
+
+    /// Whether this member is the only voter, and its files were deleted. Its state is then final (S11).
+    fn is_last_copy(&self) -> bool {
+        false
+    }
+
     /// Whether this member cannot follow, and sends its clients to the others.
     fn sheds_clients(&self) -> bool {
         false
@@ -134,6 +144,10 @@ pub(crate) trait Observed: Backend {
     /// Counts an answer of `/health`.
     fn count_health_check(&self, is_healthy: bool);
 
-    /// The complete status of the node as JSON.
-    fn debug_status(&self) -> impl Future<Output = String> + Send;
+    /// The complete status of the node as JSON. It has the digests only if `may_see_digests`, which is called after
+    /// they were read.
+    fn debug_status(
+        &self,
+        may_see_digests: impl FnOnce() -> bool + Send,
+    ) -> impl Future<Output = String> + Send;
 }

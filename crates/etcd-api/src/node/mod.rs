@@ -3,13 +3,18 @@
 mod backend;
 pub(crate) use backend::{Backend, Observed, Vitals};
 
+mod members;
+
 mod replies;
 pub(crate) use replies::ReplyQueue;
 
 use std::{
     fmt,
     future::Future,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -17,9 +22,9 @@ use bytes::Bytes;
 use oarlock_grpc::RefusalCounters;
 use oarlock_kv::{Reply, Shared};
 use oarlock_membership::{Change, Cluster};
-use oarlock_raftnode::{
-    LinkStatus, NodeHandle, ProposeError, Question, Results, Status, bootstrap::Remedy,
-};
+use oarlock_raftnode::requests::{Question, Results};
+use oarlock_raftnode::status::{LinkStatus, Status};
+use oarlock_raftnode::{NodeHandle, ProposeError, bootstrap::Remedy};
 use oarlock_transport::Transport;
 use oarlock_wal::Wal;
 use serde::Serialize;
@@ -84,11 +89,13 @@ struct Inner {
     wal: Wal,
     published: PublishedState,
     metrics: Metrics,
-    node_metrics: oarlock_raftnode::Metrics,
+    node_metrics: oarlock_raftnode::status::Metrics,
     clients: Arc<ClientCounts>,
     /// The upper limit for waiting for the node.
     timeout: Duration,
     shedding: watch::Sender<bool>,
+    /// See [`Backend::is_last_copy`].
+    is_last_copy: AtomicBool,
 }
 
 impl Node {
@@ -112,6 +119,7 @@ impl Node {
             clients,
             timeout,
             shedding,
+            is_last_copy: AtomicBool::new(false),
         };
         (Self(Arc::new(inner)), questions)
     }
@@ -129,6 +137,15 @@ impl Node {
     /// The connections to the other members, and the sender of [`shedding`](Self::shedding).
     pub(crate) fn shedding_parts(&self) -> (Arc<dyn Transport>, watch::Sender<bool>) {
         (Arc::clone(&self.0.transport), self.0.shedding.clone())
+    }
+
+    /// Makes this member the [last copy](Backend::is_last_copy), whether or not its node still runs.
+    pub(crate) fn keep_last_copy(&self) {
+        self.0.is_last_copy.store(true, Ordering::Release);
+    }
+
+    fn check_writable(&self) -> Result<(), Error> {
+        if self.is_last_copy() { Err(Error::DataDeleted) } else { Ok(()) }
     }
 
     /// Counts the clients that are refused.
@@ -197,12 +214,13 @@ impl Node {
 
         // Only the blocking call falls back on the last status, if the node hangs or has ended.
         let handle = self.0.handle.clone();
-        tokio::task::spawn_blocking(move || handle.status()).await.ok()
+        oarlock_grpc::run_job(move || handle.status()).await.ok()
     }
 }
 
 impl Backend for Node {
     async fn propose(&self, command: Bytes) -> Result<Reply, Error> {
+        self.check_writable()?;
         self.check_peers_can_read(&command).await?;
         let outcome = async {
             loop {
@@ -218,6 +236,10 @@ impl Backend for Node {
     }
 
     fn propose_many(&self, commands: Vec<(u64, Bytes)>, replies: &Arc<ReplyQueue>) {
+        if let Err(error) = self.check_writable() {
+            return replies.push(commands.iter().map(|(number, _)| (*number, Err(error.clone()))));
+        }
+
         let results: Arc<dyn Results<CommandResult>> = Arc::clone(replies) as _;
         self.0.handle.propose_many(commands, &results);
     }
@@ -228,8 +250,10 @@ impl Backend for Node {
         command: Bytes,
     ) -> impl Future<Output = Result<Reply, Error>> + Send {
         let deadline = Instant::now() + LONGEST_TERM;
-        let outcome = self.0.handle.propose_in_term_by(term, command, deadline);
-        async move { Ok(outcome.await?.output?) }
+        let outcome = self
+            .check_writable()
+            .map(|()| self.0.handle.propose_in_term_by(term, command, deadline));
+        async move { Ok(outcome?.await?.output?) }
     }
 
     async fn confirm_leadership(&self) -> Result<u64, Error> {
@@ -247,11 +271,27 @@ impl Backend for Node {
     }
 
     async fn read_index(&self) -> Result<(), Error> {
+        if self.is_last_copy() {
+            return Ok(());
+        }
         self.bounded(self.0.handle.read_index()).await.map(|_| ())
     }
 
     fn is_state_current(&self) -> bool {
-        self.0.handle.try_read_index().is_some()
+        self.is_last_copy() || self.0.handle.try_read_index().is_some()
+    }
+
+    async fn has_leader(&self) -> bool {
+        let Vitals { leader, member_id, .. } = self.vitals();
+        if leader == 0 || self.cluster().voters().any(|voter| voter.id == member_id) {
+            return leader != 0;
+        }
+        let is_connected = |link: &LinkStatus| link.id == leader && link.connected_ms.is_some();
+        self.status().await.is_none_or(|status| status.links.iter().any(is_connected))
+    }
+
+    fn is_last_copy(&self) -> bool {
+        self.0.is_last_copy.load(Ordering::Acquire)
     }
 
     async fn need_machine_level(&self, level: u32) -> Result<(), Error> {
@@ -260,17 +300,17 @@ impl Backend for Node {
         }
         let handle = self.0.handle.clone();
         let timeout = self.0.timeout;
-        match tokio::task::spawn_blocking(move || handle.wait_machine_level(level, timeout)).await {
-            Ok(risen) => risen.map_err(Error::Level),
-            Err(_) => Err(Error::Stopped), // the runtime ends
-        }
+        let risen = oarlock_grpc::run_job(move || handle.wait_machine_level(level, timeout));
+        risen.await?.map_err(Error::Level)
     }
 
     async fn change_members(&self, change: Change) -> Result<Arc<Cluster>, Error> {
+        self.check_writable()?;
         self.bounded(self.0.handle.change_members(change)).await
     }
 
     async fn update_member(&self, id: u64, peer_urls: Vec<String>) -> Result<Arc<Cluster>, Error> {
+        self.check_writable()?;
         self.bounded(self.0.handle.update_member(id, peer_urls)).await
     }
 
@@ -288,7 +328,7 @@ impl Backend for Node {
             cluster_id: self.0.handle.cluster().id(),
             member_id: self.0.handle.id(),
             term: vitals.term,
-            leader: vitals.leader,
+            leader: if self.is_last_copy() { self.0.handle.id() } else { vitals.leader },
             committed: vitals.commit,
             applied: vitals.applied,
             is_quarantined: vitals.is_quarantined,
@@ -327,7 +367,15 @@ impl Backend for Node {
         });
 
         let full = status.disk_full.then(|| Error::DiskFull.to_string());
-        lost.into_iter().chain(stalled).chain(full).chain(refused).chain(stuck).collect()
+        let deleted = self.check_writable().err().map(|error| error.to_string());
+        deleted
+            .into_iter()
+            .chain(lost)
+            .chain(stalled)
+            .chain(full)
+            .chain(refused)
+            .chain(stuck)
+            .collect()
     }
 
     fn cluster(&self) -> Arc<Cluster> {
@@ -391,9 +439,10 @@ impl Observed for Node {
         self.0.clients.add_health_check(is_healthy);
     }
 
-    async fn debug_status(&self) -> String {
+    async fn debug_status(&self, may_see_digests: impl FnOnce() -> bool + Send) -> String {
         #[derive(Serialize)]
         struct Debug {
+            members: Vec<members::MemberStatus>,
             raft: Option<Status>,
             kv: KvStatus,
             transport: oarlock_transport::Stats,
@@ -409,24 +458,36 @@ impl Observed for Node {
             bytes: u64,
             /// The bytes of the history. Members free it at different times.
             history_bytes: u64,
+            #[serde(flatten)]
+            digests: Option<Digests>,
+        }
+        #[derive(Serialize)]
+        struct Digests {
             /// The digest of the applied entries.
             digest: String,
             /// The digest of the resulting state.
             state_digest: String,
         }
 
-        let kv = self.0.published.look(|store, applied| KvStatus {
+        let mut kv = self.0.published.look(|store, applied| KvStatus {
             index: applied.index,
             revision: store.revision(),
             compacted: store.compacted(),
             keys: store.size().keys,
             bytes: store.size().live_bytes,
             history_bytes: store.size().history_bytes,
-            digest: format!("{:016x}", applied.digest),
-            state_digest: format!("{:016x}", store.digest()),
+            digests: Some(Digests {
+                digest: format!("{:016x}", applied.digest),
+                state_digest: format!("{:016x}", store.digest()),
+            }),
         });
+        if !may_see_digests() {
+            kv.digests = None;
+        }
 
-        let debug = Debug { raft: self.status().await, kv, transport: self.0.transport.stats() };
+        let Inner { handle, transport, .. } = &*self.0;
+        let members = members::status(handle.id(), &handle.cluster(), &**transport);
+        let debug = Debug { members, raft: self.status().await, kv, transport: transport.stats() };
         serde_json::to_string_pretty(&debug)
             .unwrap_or_else(|error| format!("{{\"error\":{:?}}}", error.to_string()))
     }

@@ -1,7 +1,8 @@
 //! The replies to commands that were proposed together.
 
 use oarlock_kv::Reply;
-use oarlock_raftnode::{Applied, ProposeError, Results};
+use oarlock_raftnode::requests::Results;
+use oarlock_raftnode::{Applied, ProposeError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 

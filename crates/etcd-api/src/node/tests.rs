@@ -9,8 +9,9 @@ use std::{
 
 use oarlock_kv::pb::{PutRequest, command::Op};
 use oarlock_membership::Member;
+use oarlock_raftnode::storage::WalOptions;
 use oarlock_raftnode::{
-    Config, NodeBuilder, WalOptions,
+    Config, NodeBuilder,
     bootstrap::{Boot, boot},
 };
 use oarlock_transport::MemNetwork;
@@ -37,7 +38,10 @@ fn start(network: &MemNetwork, disk: &SimDisk, how: &Boot) -> Node {
     let transport = Arc::new(network.endpoint(recovered.identity()));
     let machine = KvMachine::default();
     let published = machine.published();
-    let config = Config::new().heartbeat_interval(Duration::from_millis(20)).election_ticks(50);
+    let config = Config::new()
+        .founding_delay(std::time::Duration::ZERO)
+        .heartbeat_interval(Duration::from_millis(20))
+        .election_ticks(50);
     let config = config.max_request_bytes(64 << 10);
     let handle = NodeBuilder::new(config, recovered, Box::new(log), snapshots)
         .start(machine, |handler| {

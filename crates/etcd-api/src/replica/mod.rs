@@ -5,18 +5,21 @@ use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use oarlock_kv::{
-    Answer, Level, Refusal, Rejection, Reply, Shared, SharedImage, Store,
+    Answer, Level, Refusal, Rejection, Reply, Shared, SharedImage, Store, TooManyRevisions,
     auth::{Change, Identity},
     command::{self, Action, Entry},
     pb::command::Op,
 };
+use oarlock_raftnode::apply::Fingerprint;
 use oarlock_raftnode::{
-    ApplyError, Committed, Fingerprint, RestoreError, SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
 use parking_lot::Mutex;
 use twox_hash::XxHash3_64 as Xxh3;
 
 use crate::users::{Tokens, log_change};
+
+mod alarms;
 
 mod counts;
 pub(crate) use counts::OperationCounts;
@@ -105,7 +108,7 @@ impl Default for KvMachine {
 
 impl KvMachine {
     pub(crate) fn with_leases(leases: LeaseDeadlines) -> Self {
-        let store = Shared::new(Store::new(Level::Latest), READER_HISTORY_BYTES);
+        let store = Shared::new(Store::new(Level::NoHistory), READER_HISTORY_BYTES);
         let purger = Purger::new(store.clone());
         let published = PublishedState {
             store,
@@ -142,6 +145,15 @@ impl KvMachine {
         self
     }
 
+    /// See [`Store::skip_revisions`]. Returns the new revision. No node may use this machine.
+    ///
+    /// # Errors
+    /// The revision would be too high.
+    pub fn skip_revisions(&mut self, count: u64) -> Result<i64, TooManyRevisions> {
+        self.published.store.skip_revisions(count)?;
+        Ok(self.published.store.with(Store::revision))
+    }
+
     /// The published state.
     pub fn published(&self) -> PublishedState {
         self.published.clone()
@@ -175,8 +187,15 @@ impl KvMachine {
     /// Applies `entry` to the store, which checks the caller's rights (U1), and passes on what has taken effect.
     fn apply_decoded(&self, index: u64, entry: &Entry, answer: Answer) -> CommandResult {
         let PublishedState { store, leases, tokens, counts, .. } = &self.published;
+        let is_new_alarm =
+            matches!(entry.action, Action::Op(Op::Alarm(_))) && index > self.replay_end;
+        let alarms = || store.with(|store| store.alarms().collect::<Vec<_>>());
+        let alarms_before = is_new_alarm.then(alarms);
         let reply = counts.applying(&entry.action, || store.apply_entry(entry, answer))?;
 
+        if let Some(before) = alarms_before {
+            alarms::log_changes(&before, &alarms());
+        }
         match &entry.action {
             Action::Op(op) => leases.applied(op),
             Action::Users(Change::Login { token, issued }) => {
@@ -248,12 +267,16 @@ impl StateMachine for KvMachine {
 
     fn level_changed(&mut self, level: u32) {
         self.published.store.raise(match level {
-            0 => Level::Latest,
+            0 => Level::NoHistory,
             1 => Level::History,
             2 => Level::ChangedRanges,
             3 => Level::Users,
             _ => Level::LeaseCheckpoints,
         });
+    }
+
+    fn applied_index(&self) -> u64 {
+        0
     }
 }
 

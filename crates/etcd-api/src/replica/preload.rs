@@ -14,7 +14,8 @@ use std::{
 };
 
 use oarlock_kv::Store;
-use oarlock_raftnode::{SnapshotHead, SnapshotId};
+use oarlock_raftnode::SnapshotId;
+use oarlock_raftnode::storage::SnapshotHead;
 use oarlock_wal::snapshot;
 use parking_lot::Mutex;
 
@@ -108,11 +109,12 @@ mod tests {
         pb::{PutRequest, command::Op},
     };
     use oarlock_membership::Cluster;
-    use oarlock_raftnode::{SnapshotStore, WalOptions, bootstrap::found_from_backup};
+    use oarlock_raftnode::bootstrap::bootstrap_from_backup;
+    use oarlock_raftnode::storage::{SnapshotStore, WalOptions};
 
     use super::*;
 
-    /// Founds a member in `dir` whose only snapshot has `store`.
+    /// Bootstraps a member in `dir` whose only snapshot has `store`.
     fn found(dir: &Path, store: Store) -> (Arc<dyn SnapshotStore>, SnapshotId) {
         let mut log = WalOptions::new(dir).maintainer(false).create().expect("a log");
         let cluster =
@@ -120,7 +122,7 @@ mod tests {
         let (member, snapshots) =
             (cluster.member_by_name("a").expect("listed").id, log.snapshots());
         let mut content = crate::replica::snapshot_content(store);
-        found_from_backup(&mut log, &*snapshots, member, &cluster, &mut content).expect("new");
+        bootstrap_from_backup(&mut log, &*snapshots, member, &cluster, &mut content).expect("new");
         let id = snapshots.newest(&|_| true).expect("readable").expect("written");
         (snapshots, id)
     }

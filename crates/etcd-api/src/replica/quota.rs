@@ -17,16 +17,18 @@ pub(crate) const LEASE_BYTES: u64 = 64;
 /// that for a new key.
 const PUT_OVERHEAD_BYTES: u64 = 160;
 
-/// The approximate bytes that count towards the quota: keys, values, leases, and the history that can still be read.
+/// The approximate bytes that count towards the quota: keys, values, leases, users, roles, and the history that can
+/// still be read.
 ///
 /// At level 0 there is no such history.
 pub fn used_bytes(store: &Store) -> u64 {
     let size = store.size();
     match store.level() {
-        Level::Latest => size.live_bytes,
+        Level::NoHistory => size.live_bytes,
         _ => {
             let history = size.history_bytes.saturating_sub(size.pinned_bytes);
-            size.live_bytes + history + LEASE_BYTES * store.lease_count() as u64
+            let leases = LEASE_BYTES * store.lease_count() as u64;
+            size.live_bytes + history + leases + store.users().bytes()
         }
     }
 }

@@ -90,11 +90,13 @@ fn a_damaged_snapshot_leaves_the_state_as_it_was() {
     machine.apply_entry(6, 1, &put("b"), Answer::Wanted).expect("a command").expect("a put");
     let second = machine.published().look(|_, applied| applied);
     let last = image.len() - 1;
+
     image[last] ^= 1;
     let at = SnapshotId { index: 9, term: 1 };
     assert!(machine.restore(at, &mut image.as_slice()).is_err());
     let now = || machine.published().look(|store, applied| (store.revision(), applied));
     assert_eq!(now(), (3, second));
+
     image[last] ^= 1;
     machine.restore(at, &mut image.as_slice()).expect("whole again");
     let now = machine.published().look(|store, applied| (store.revision(), applied));

@@ -70,7 +70,13 @@ impl<B: Backend> Api<B> {
         latest.rights(&Identity::from_parts(name, users.revision()))?;
 
         let identity = Identity::from_parts(name, latest.revision());
-        self.tokens.issue(|entry| self.backend.propose(entry), &identity).await
+        let replicate = async |entry| {
+            if self.backend.is_last_copy() {
+                return Ok(()); // no other member has to know the token (S11)
+            }
+            self.backend.propose(entry).await.map(drop)
+        };
+        self.tokens.issue(replicate, &identity).await
     }
 
     pub(super) async fn auth_enable(
@@ -195,7 +201,7 @@ impl<B: Backend> Api<B> {
         let users = self.confirmed_users(&validated).await?;
         let role =
             users.role(&validated.request.role).ok_or(Error::Auth(AuthError::RoleNotFound))?;
-        let perm = role.permissions().iter().map(|permission| authpb::Permission {
+        let perm = role.permissions().map(|permission| authpb::Permission {
             perm_type: permission.access as i32,
             key: permission.key.clone(),
             range_end: permission.range_end.clone(),

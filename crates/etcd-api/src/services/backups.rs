@@ -8,9 +8,9 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, Read, Seek, SeekFrom, Write},
+    io::{self, ErrorKind, Read, Seek, SeekFrom, Write},
     os::unix::fs::{FileExt, OpenOptionsExt},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, Weak},
     thread,
     time::{Duration, Instant},
@@ -21,7 +21,10 @@ use oarlock_kv::{
     ReadError, Shared,
     backup::{Origin, SaveError},
 };
-use oarlock_wal::{NoRoom, vfs::SyncPacer};
+use oarlock_wal::{
+    NoRoom,
+    vfs::{SyncPacer, above_stdio},
+};
 use parking_lot::Mutex;
 use tonic::{Code, Status};
 
@@ -97,7 +100,7 @@ pub(crate) enum BackupFailure {
 }
 
 impl Backups {
-    /// Keeps the files in `dir`, which has to exist when the first backup is made.
+    /// Keeps the files in `dir`.
     pub(crate) fn new(dir: PathBuf) -> Self {
         Self(Arc::new(Inner { dir, slots: Mutex::default() }))
     }
@@ -136,20 +139,33 @@ impl Backups {
         Ok(len)
     }
 
-    /// A new file without a name.
+    /// A new file without a name. If the data directory was deleted, it is beside that, or a temporary file (S11).
     fn file(&self) -> io::Result<Unnamed> {
-        let path = self.0.dir.join(NAME);
         let _one_at_a_time = self.0.slots.lock();
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
+        match unnamed_file(&self.0.dir.join(NAME)) {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) =>
+            {
+                let name = format!("oarlock-{}-{NAME}", std::process::id());
+                std::path::absolute(&self.0.dir)
+                    .and_then(|dir| unnamed_file(&dir.with_file_name(&name)))
+                    .or_else(|_| unnamed_file(&std::env::temp_dir().join(&name)))
+            }
+            opened => opened,
         }
-
-        let file =
-            OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-        fs::remove_file(&path)?;
-        Ok(Unnamed(file))
     }
+}
+
+/// Creates a file at `path`, in place of any that is there, and unlinks it.
+fn unnamed_file(path: &Path) -> io::Result<Unnamed> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+
+    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
+    fs::remove_file(path)?;
+    above_stdio(file).map(Unnamed)
 }
 
 /// Writes the database to `file`, and returns its length.
@@ -246,7 +262,7 @@ impl<W: Fn() -> bool> Write for GuardedFile<W> {
             let disk = rustix::fs::fstatvfs(&self.file.0)?;
             let needed = end.min(MAX_MARGIN_BYTES) + bytes.len() as u64 + CHECK_INTERVAL_BYTES;
             if free_bytes(&disk).is_some_and(|free| free < needed) {
-                return Err(io::ErrorKind::StorageFull.into());
+                return Err(ErrorKind::StorageFull.into());
             }
             self.next_check = end + CHECK_INTERVAL_BYTES;
         }

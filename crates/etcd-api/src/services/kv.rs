@@ -9,7 +9,7 @@ use oarlock_kv::{
     is_read_only,
     pb::{
         Compaction, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
-        RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, command::Op, request_op,
+        RangeResponse, ResponseHeader, TxnRequest, TxnResponse, command::Op,
     },
 };
 use tonic::Response;
@@ -19,7 +19,7 @@ use crate::{
     error::Error,
     node::Backend,
     replica::quota,
-    validation::{Caller, Validated},
+    validation::{Caller, Validated, is_serializable},
 };
 
 impl<B: Backend> Api<B> {
@@ -113,6 +113,8 @@ impl<B: Backend> Api<B> {
         let level = self.backend.need_machine_level(Level::Users as u32).await;
         level.map_err(|error| self.name_outdated(error))?;
 
+        let bytes = self.backend.kv().with(|store| store.users().added_bytes(&change));
+        let _quota = self.reserve_quota(bytes).await?;
         let reply = self.replicate(caller, Action::Users(change)).await?;
         Ok(self.header_at(reply.revision()))
     }
@@ -173,18 +175,6 @@ pub(super) fn header(reply: &mut Reply) -> Option<&mut ResponseHeader> {
         Reply::Txn(response) => response.header.as_mut(),
         _ => None,
     }
-}
-
-/// Whether the transaction accepts a stale state: it has reads, and all of them are serializable. A comparison cannot
-/// ask for that, so a transaction without reads is answered from a linearizable state. (etcd's `isTxnSerializable`
-/// allows a stale state for one without reads.)
-pub(super) fn is_serializable(txn: &TxnRequest) -> bool {
-    let mut ops = txn.success.iter().chain(&txn.failure).peekable();
-    ops.peek().is_some() && ops.all(is_serializable_range)
-}
-
-fn is_serializable_range(op: &RequestOp) -> bool {
-    matches!(&op.request, Some(request_op::Request::RequestRange(range)) if range.serializable)
 }
 
 /// A reply of the wrong kind. This is a bug, so the client gets an internal error.

@@ -2,8 +2,8 @@
 
 use oarlock_etcd_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeInfo,
-    FullStatusResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
-    MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
+    HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
+    MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use oarlock_kv::{Fingerprint, Store};
 use tonic::{Response, codegen::BoxStream};
@@ -31,7 +31,7 @@ impl<B: Backend> Api<B> {
     pub(super) async fn status(
         &self,
         _: Validated<'_, StatusRequest>,
-    ) -> RpcResult<FullStatusResponse> {
+    ) -> RpcResult<StatusResponse> {
         let vitals = self.backend.vitals();
         let cluster = self.backend.cluster();
         let (revision, used) =
@@ -50,7 +50,7 @@ impl<B: Backend> Api<B> {
         let size = i64::try_from(used).unwrap_or(i64::MAX).max(EMPTY_SIZE);
         let quota =
             self.limits.quota_bytes.map_or(-1, |bytes| bytes.try_into().unwrap_or(i64::MAX));
-        Ok(Response::new(FullStatusResponse {
+        Ok(Response::new(StatusResponse {
             header: Some(self.header_at(revision)),
             version: API_VERSION.to_owned(),
             db_size: size,

@@ -4,8 +4,8 @@
 //! [`Backend`].
 //!
 //! A member catches up before it refuses a caller, for up to a second, so a token or a grant works on all members as
-//! soon as it is acknowledged. The member does not wait for the log index that a token names, since anybody can invent
-//! one.
+//! soon as it is acknowledged. If it cannot, it denies no write and no linearizable read, and asks for a retry (U12).
+//! The member does not wait for the log index that a token names, since anybody can invent one.
 //!
 //! A request that needs a higher level waits only if that level is being raised. If a member holds the cluster back,
 //! the server answers `UNAVAILABLE` at once, and names that member.
@@ -39,6 +39,7 @@ mod watch;
 
 use std::{sync::Arc, time::Duration};
 
+use oarlock_etcd_proto::etcdserverpb::HashRequest;
 use oarlock_grpc::RequestBudget;
 use oarlock_kv::{Store, pb::ResponseHeader};
 use tokio::time::Instant;
@@ -60,7 +61,7 @@ use crate::{
     node::Backend,
     replica::quota::QuotaLedger,
     users::{LoginSlots, Passwords, Refusals, Tokens, UserAccess},
-    validation::{Caller, MemberState, Rules, Validated, Validator},
+    validation::{Caller, MemberState, Rules, Validated, Validator, is_about_caller},
 };
 
 /// How often a request looks whether the log is replayed.
@@ -148,18 +149,30 @@ impl<B: Backend> Api<B> {
             }
         }
 
-        if self.validator.authorize(&member.users.users, caller, &request).is_err()
-            && member.vitals.leader != 0
-            && !self.backend.is_state_current()
-        {
-            // Without a majority, this member's state decides.
-            let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.backend.read_index()).await;
+        let mut is_current = true;
+        if self.validator.authorize(&member.users.users, caller, &request).is_err() {
+            is_current = self.backend.is_state_current() || self.catch_up(&member).await;
             member = self.member_state();
         }
 
-        self.validator
-            .validate(&member, caller, request)
-            .inspect_err(|error| self.note(caller, error))
+        let may_deny = is_current || !request.needs().current_rights;
+        match self.validator.validate(&member, caller, request) {
+            Err(error) if is_about_caller(&error) && !may_deny => Err(Error::RightsUnknown),
+            judged => judged.inspect_err(|error| self.note(caller, error)),
+        }
+    }
+
+    /// Tries to apply everything that was acknowledged before, and returns whether that has succeeded in time.
+    async fn catch_up(&self, member: &MemberState) -> bool {
+        let read = tokio::time::timeout(CATCH_UP_TIMEOUT, self.backend.read_index());
+        member.vitals.leader != 0 && matches!(read.await, Ok(Ok(())))
+    }
+
+    /// Whether `caller` may see digests of the state. A member that is behind may not know yet that users are enabled.
+    pub(crate) fn may_see_digests(&self, caller: &Caller) -> bool {
+        let member = self.member_state();
+        let is_current = !member.is_replaying && !member.is_behind;
+        is_current && self.validator.authorize(&member.users.users, caller, &HashRequest {}).is_ok()
     }
 
     /// Waits until the state shows everything that was acknowledged before (O24), and checks the caller against it.

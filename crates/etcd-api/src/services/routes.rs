@@ -7,9 +7,8 @@
 //! 3. Give its request [`Rules`](crate::validation::Rules) in `validation/rules.rs`, which say who may call it.
 //! 4. Write its handler, of the same name, in the file of its service.
 //!
-//! The generated traits are released, and stay as they are. So a method that they lack, or whose answer has gained
-//! fields, has a route of its own in [`Api::routes`]. So do the methods that carry values, which tonic would copy,
-//! and the streams of requests, whose buffers it would keep.
+//! Some methods bypass the generated traits, and have a route of their own in [`Api::routes`]: those that carry values,
+//! which tonic would copy, and the streams of requests, whose buffers it would keep.
 
 use std::{
     convert::identity,
@@ -29,7 +28,7 @@ use oarlock_etcd_proto::{
     etcdserverpb as pb, schema::METHODS, v3electionpb as election, v3lockpb as lock,
 };
 use oarlock_grpc::{
-    MESSAGE_HEADER, RequestBudget, RequestMessages, UNCOUNTED_REQUEST_BYTES, deadline,
+    MESSAGE_HEADER, Peer, RequestBudget, RequestMessages, UNCOUNTED_REQUEST_BYTES, deadline,
 };
 use prost::Message;
 use tokio::time::Instant;
@@ -37,7 +36,7 @@ use tonic::{Request, Status, async_trait, codegen::BoxStream, service::Routes};
 
 use super::{Api, ClientVersion, Method, RpcResult, range_body::unary_response, unserved, watch};
 use crate::{
-    metrics::{ClientCounts, OpenCall},
+    metrics::{CallNotes, ClientCounts, Keys, OpenCall},
     node::Backend,
     validation::Caller,
 };
@@ -45,7 +44,6 @@ use crate::{
 pub(crate) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
 /// The API as tonic's services.
 #[derive(Clone)]
@@ -88,6 +86,7 @@ services! {
     }
     pb::maintenance_server::Maintenance {
         alarm(pb::AlarmRequest) -> pb::AlarmResponse;
+        status(pb::StatusRequest) -> pb::StatusResponse;
         defragment(pb::DefragmentRequest) -> pb::DefragmentResponse;
         hash(pb::HashRequest) -> pb::HashResponse;
         hash_kv(pb::HashKvRequest) -> pb::HashKvResponse;
@@ -169,7 +168,6 @@ impl<B: Backend> Api<B> {
             .route(watch::PATH, any(move |request| watches.watch(request)))
             .route(KEEP_ALIVE, any(move |request| renewals.lease_keep_alive(request)))
             .route(RANGE_STREAM, own_route!(range_stream, identity))
-            .route(STATUS, own_route!(status, unary_response))
             .route(Method::Put.path(), own_route!(put, unary_response))
             .route(Method::Txn.path(), own_route!(txn, unary_response))
             .layer(middleware::from_fn_with_state((self.requests, max_bytes), receive))
@@ -205,6 +203,9 @@ async fn receive(
     match received.await {
         Ok((message, _memory)) => {
             head.headers.remove("grpc-encoding");
+            if let Some(notes) = head.extensions.get::<Arc<CallNotes>>() {
+                notes.keys.get_or_init(|| Keys::of(head.uri.path(), &message));
+            }
             next.run(extract::Request::from_parts(head, message.into())).await
         }
         Err(status) => status.into_http(),
@@ -243,7 +244,10 @@ async fn count(
     let by_version = if method.is_unary() { &counts.unary_calls } else { &counts.streams };
     by_version.add(ClientVersion::of(request.headers()).minor(), 1);
 
-    let call = OpenCall::new(&counts, method, Instant::now(), None);
-    let request = request.map(|body| call.request(body));
+    let address = request.extensions().get().map(Peer::address);
+    let notes = CallNotes { address, ..CallNotes::default() };
+    let call = OpenCall::new(&counts, method, Instant::now(), None, notes);
+    let mut request = request.map(|body| call.request(body));
+    request.extensions_mut().insert(call.notes());
     call.response(next.run(request)).await
 }

@@ -49,7 +49,7 @@ pub(super) struct EncodedResponses {
 
 impl EncodedResponses {
     /// The bytes of all pieces.
-    pub(super) fn len(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.pieces.iter().map(Bytes::len).sum::<usize>() + self.tail.len()
     }
 
@@ -204,6 +204,7 @@ mod tests {
                 let (header, fragment) = (Some(Default::default()), rng.bool());
                 let mut response =
                     WatchResponse { header, watch_id, fragment, ..Default::default() };
+
                 for _ in 0..rng.usize(..4) {
                     let [kv, prev_kv] =
                         [(); 2].map(|()| version(&mut rng, &values, MIN_SHARED_EVENT_BYTES));
@@ -211,11 +212,13 @@ mod tests {
                         kv.iter().chain(&prev_kv).filter(|kv| is_shared_by_event(kv)).count();
                     response.events.push(Event { r#type: rng.i32(0..2), kv, prev_kv });
                 }
+
                 put_header(response.encoded_len(), &mut expected).expect("short");
                 expected.extend(response.encode_to_vec());
                 encoded.push_watch(response).expect("short");
             }
-            assert_eq!(encoded.len(), expected.len(), "seed {seed}");
+
+            assert_eq!(encoded.bytes(), expected.len(), "seed {seed}");
             let pieces: Vec<_> = std::iter::from_fn(|| encoded.pop()).collect();
             assert!(pieces.concat() == expected, "seed {seed}");
             let shared = pieces.iter().filter(|piece| piece.as_ptr() == values.as_ptr());

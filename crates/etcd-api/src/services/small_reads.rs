@@ -7,7 +7,7 @@ use oarlock_kv::{
 };
 use prost::Message;
 
-use super::{Api, batched::reserve_small, kv};
+use super::{Api, batched::reserve_small};
 use crate::{
     error::Error,
     node::Backend,
@@ -46,7 +46,7 @@ impl ReadRequest {
     pub(crate) fn is_serializable(&self) -> bool {
         match self {
             Self::Range(range) => range.serializable,
-            Self::Txn(txn) => kv::is_serializable(txn),
+            Self::Txn(txn) => crate::validation::is_serializable(txn),
         }
     }
 

@@ -7,11 +7,14 @@ use bytes::Bytes;
 use oarlock_etcd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use oarlock_kv::backup::Origin;
 use ring::digest;
-use tokio::sync::mpsc;
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 use tonic::{Status, codegen::tokio_stream::wrappers::ReceiverStream};
 
 use super::{
-    Api,
+    Api, LEADER_POLL,
     backups::{BackupFailure, BackupSlot},
 };
 use crate::{
@@ -30,7 +33,7 @@ const PARTS_PER_READ: usize = 8;
 pub(crate) type Parts = ReceiverStream<Result<SnapshotResponse, Status>>;
 
 impl<B: Backend> Api<B> {
-    /// Begins to send a backup of this member's applied state. The member need not be the leader.
+    /// Begins to send a backup of this member's state. The member need not be the leader.
     pub(super) fn send_snapshot(
         &self,
         validated: &Validated<'_, SnapshotRequest>,
@@ -39,7 +42,9 @@ impl<B: Backend> Api<B> {
         let generation = validated.generation;
         let slot = self.backups.slot()?;
         let (parts, sent) = mpsc::channel(PARTS_PER_READ);
-        let ended = self.stream_shutdown.ended(caller.requires_leader);
+        // The last copy leads itself, which the watch for a leader notices only at its next look (S11).
+        let needs_leader = caller.requires_leader && !self.backend.is_last_copy();
+        let ended = self.stream_shutdown.ended(needs_leader);
         let api = self.clone();
 
         tokio::spawn(async move {
@@ -67,6 +72,7 @@ impl<B: Backend> Api<B> {
         parts: &mpsc::Sender<Result<SnapshotResponse, Status>>,
         (caller, generation): (&Caller, u64),
     ) -> Result<(), Status> {
+        self.catch_up_for_backup(caller).await?;
         let begun = Instant::now();
         let len = self.write_file(slot, parts).await?;
         self.validator.authorize_again(generation, caller, &SnapshotRequest {})?;
@@ -104,6 +110,29 @@ impl<B: Backend> Api<B> {
             "the backup was sent in {:?}", begun.elapsed()
         );
         Ok(())
+    }
+
+    /// Waits until the state has every write that was acknowledged before the call (D8). Runbooks for disasters save
+    /// from a survivor, so a member that finds no leader goes on, unless the caller requires one.
+    async fn catch_up_for_backup(&self, caller: &Caller) -> Result<(), Error> {
+        // An election may be under way.
+        let elected = async {
+            while !caller.requires_leader && !self.backend.has_leader().await {
+                sleep(LEADER_POLL).await;
+            }
+        };
+        if timeout(self.limits.request_timeout / 3, elected).await.is_err()
+            && !self.backend.has_leader().await
+        {
+            log::warn!(
+                target: "oarlock_server::api::snapshot",
+                "no leader is known, so this backup may lack acknowledged writes"
+            );
+            return Ok(());
+        }
+
+        // With `Unavailable`, etcd's client would ask again until this member has forgotten its leader.
+        self.backend.read_index().await.map_err(|_| Error::BackupUnconfirmed)
     }
 
     /// Writes the backup into `slot`, and returns its length. Gives up once nobody receives `parts`.
@@ -144,12 +173,9 @@ async fn read_and_hash(
     .await
 }
 
-/// Runs `work`, which may wait for the disk, on tokio's blocking pool.
+/// Runs `work`, which may wait for the disk, on another thread.
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BackupFailure> + Send + 'static,
 ) -> Result<T, Status> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => Ok(result?),
-        Err(_) => Err(Error::Stopped.into()), // the runtime ends
-    }
+    Ok(oarlock_grpc::run_job(work).await.map_err(Error::from)??)
 }

@@ -65,7 +65,7 @@ mod watch;
 pub(crate) struct Served {
     pub(crate) fake: Fake,
     pub(crate) address: std::net::SocketAddr,
-    channel: Channel,
+    pub(crate) channel: Channel,
     validator: Arc<Validator>,
     counts: Arc<ClientCounts>,
     requests: RequestBudget,
@@ -103,7 +103,7 @@ impl Served {
         let grpc = api.clone().routes();
         let http = json(grpc.clone(), api.requests.clone())
             .merge(health::routes(fake.clone(), limits.quota_bytes));
-        let app = http::ClientRoutes::new(grpc, http, access).both;
+        let app = http::ClientRoutes::new(grpc, http, &access).both;
 
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound");
@@ -210,9 +210,11 @@ async fn only_serializable_reads_spare_the_leader() {
     served.kv().range(read(true)).await.expect("served");
     served.kv().txn(txn(true)).await.expect("served");
     assert_eq!(served.fake.0.reads.load(Ordering::Relaxed), 0);
+
     served.kv().range(read(false)).await.expect("served");
     served.kv().txn(txn(false)).await.expect("served");
     assert_eq!(served.fake.0.reads.load(Ordering::Relaxed), 2);
+
     // A transaction with comparisons only, nested or not, must not be answered from a stale state.
     served.kv().txn(TxnRequest::default()).await.expect("served");
     let nested =
@@ -308,17 +310,20 @@ async fn large_requests_and_a_full_store_are_refused() {
         Code::ResourceExhausted,
         "grpc: received message larger than max (614407 vs. 525288)",
     );
+
     for key in ["a", "b", "c"] {
         served.kv().put(put(key, vec![0; 900])).await.ok();
     }
     let full = served.kv().put(put("d", "v")).await;
     assert_status(full, Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
+
     let mut client = served.maintenance();
     let status = client.status(StatusRequest {}).await.expect("served").into_inner();
     assert_eq!(status.errors, ["memberID:1 alarm:NOSPACE "]);
     assert!((2000..4000).contains(&status.db_size), "{}", status.db_size);
     let alarms = client.alarm(AlarmRequest::default()).await.expect("served").into_inner().alarms;
     assert_eq!((alarms[0].member_id, alarms[0].alarm()), (1, AlarmType::Nospace));
+
     let delete = oarlock_etcd_proto::etcdserverpb::DeleteRangeRequest {
         key: "a".into(),
         ..Default::default()
@@ -339,6 +344,9 @@ async fn members_are_listed_added_promoted_updated_and_removed() {
         let bad = cluster.member_add(add(nobody_can_dial, true)).await;
         assert_status(bad, Code::InvalidArgument, "etcdserver: given member URLs are invalid");
     }
+    let peer_ur_ls = Vec::from_iter((1..=101).map(|port| format!("http://h2:{port}")));
+    let many = cluster.member_add(MemberAddRequest { peer_ur_ls, is_learner: true }).await;
+    assert!(many.is_err_and(|status| status.message().contains("at most 100 peer URLs")));
     let same = cluster.member_add(add("http://h1:1", true)).await;
     assert_status(same, Code::FailedPrecondition, "etcdserver: Peer URLs already exists");
 
@@ -399,6 +407,7 @@ async fn learners_serve_serializable_reads_and_their_status_alone() {
     assert_status(served.kv().txn(TxnRequest::default()).await, refused, message);
     let alarms = served.maintenance().alarm(AlarmRequest::default()).await;
     assert_status(alarms, Code::Unavailable, message);
+
     served.kv().range(RangeRequest { serializable: true, ..get("k") }).await.expect("served");
     assert!(
         served

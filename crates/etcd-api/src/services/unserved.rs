@@ -61,27 +61,17 @@ pub(super) async fn explain_unserved(request: Request, next: Next) -> Response {
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
-/// The gRPC status code `INVALID_ARGUMENT`.
-const INVALID_ARGUMENT: &str = "3";
-
 /// Gives tonic's error for a message that is nested too deeply the code and the text of our own check.
 ///
 /// tonic keeps only the text of prost's error, so nothing else tells it from other errors of decoding.
 fn reword(mut response: Response) -> Response {
     let message = response.headers().get(GRPC_MESSAGE).and_then(|message| message.to_str().ok());
-    if message.is_some_and(|message| message.ends_with("recursion%20limit%20reached"))
-        && let Ok(text) = HeaderValue::try_from(escaped(&Refusal::TooDeep))
-    {
+    if message.is_some_and(|message| message.ends_with("recursion%20limit%20reached")) {
         Error::from(Refusal::TooDeep).log_limit();
-        response.headers_mut().insert(GRPC_MESSAGE, text);
-        response.headers_mut().insert(GRPC_STATUS, HeaderValue::from_static(INVALID_ARGUMENT));
+        let status = Status::invalid_argument(Refusal::TooDeep.to_string());
+        let _ = status.add_header(response.headers_mut()); // a percent-encoded text is always a valid header
     }
     response
-}
-
-/// The text of `error` as `grpc-message` has it, if spaces are its only special characters.
-fn escaped(error: &impl ToString) -> String {
-    error.to_string().replace(' ', "%20")
 }
 
 /// Why a method is not served. The texts contain only characters that `grpc-message` allows unescaped.

@@ -298,7 +298,7 @@ impl<B: Backend> Session<B> {
         let mut encoded = EncodedResponses::default();
         loop {
             encoded.push_watch(response)?;
-            if encoded.len() >= most {
+            if encoded.bytes() >= most {
                 break;
             }
             let Next::Response(next) = self.next_allowed(SMALL_RESPONSE_BYTES) else { break };
@@ -307,7 +307,7 @@ impl<B: Backend> Session<B> {
 
         self.memory.note_progress();
         if is_small {
-            self.reserve(encoded.len()).await?;
+            self.reserve(encoded.bytes()).await?;
         }
         Ok(encoded)
     }

@@ -1,8 +1,6 @@
 //! Keeps a member that has just started from serving a state whose users may be out of date (U10).
 //!
-//! A restarted member without users serves serializable reads without a quorum. etcd serves nothing until it has
-//! reached a majority. Reading the keys of a survivor is useful in a disaster, and they were public when it stopped.
-//! `--strict-auth-check` gives etcd's behaviour.
+//! As in etcd, it waits for a leader. With `--strict-auth-check=false`, a restarted member may trust its own log.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +9,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::node::Backend;
+use crate::{node::Backend, users::Tokens};
 
 /// The pause between two looks at the node, and between two attempts to reach the leader.
 const POLL: Duration = Duration::from_millis(5);
@@ -36,6 +34,12 @@ pub(crate) fn follow<B: Backend>(
         }
         let _ = caught_up.set(()); // nothing else sets it
     }
+}
+
+/// Tells `tokens` when a leader has confirmed that later logins are new (U7).
+pub(crate) async fn admit_all_logins(backend: impl Backend, tokens: Tokens) {
+    confirmed(&backend).await;
+    tokens.end_catch_up();
 }
 
 /// Never resolves.
@@ -84,7 +88,7 @@ async fn trusted(backend: &impl Backend, replay_end: u64, election_timeout: Dura
             return log::info!(
                 target: "oarlock_server::api::users",
                 "no leader is known, so this member answers serializable reads from its own data, in which \
-                 authentication is off; with --strict-auth-check it would wait for a leader"
+                 authentication is off; without --strict-auth-check=false it would wait for a leader"
             );
         }
         sleep(election_timeout / 16).await;

@@ -9,7 +9,7 @@ use oarlock_kv::{
     Level,
     pb::{AlarmChange, AlarmMember, AlarmType, command::Op},
 };
-use oarlock_raftnode::Difference;
+use oarlock_raftnode::status::Difference;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{node::Backend, replica::own_command};

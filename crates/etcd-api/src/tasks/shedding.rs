@@ -1,13 +1,14 @@
 //! Decides when a member that cannot follow its leader sends its clients to the others (S3).
 
-use std::{sync::Arc, thread, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use oarlock_admission::Fitness;
+use oarlock_admission::{Fitness, in_parallel};
+use oarlock_grpc::run_job;
 use oarlock_membership::{Cluster, Member, quorum};
 use oarlock_raftnode::NodeHandle;
 use oarlock_transport::Transport;
-use tokio::{sync::watch, task::spawn_blocking, time::sleep};
+use tokio::{sync::watch, time::sleep};
 
 use crate::replica::CommandResult;
 
@@ -28,9 +29,8 @@ pub(crate) async fn watch_fitness(
         let sheds = if vitals.is_disk_full && !vitals.is_quarantined {
             let cluster = node.cluster();
             let transport = Arc::clone(&transport);
-            spawn_blocking(move || ask_for_fit_majority(&cluster, own, &*transport))
-                .await
-                .unwrap_or(false)
+            let asked = run_job(move || ask_for_fit_majority(&cluster, own, &*transport)).await;
+            asked.unwrap_or_else(|_| *shedding.borrow()) // the next round asks again
         } else {
             vitals.is_quarantined
         };
@@ -51,16 +51,9 @@ pub(crate) async fn watch_fitness(
 
 /// Asks the other voters, and returns whether those that are fit are a majority.
 fn ask_for_fit_majority(cluster: &Cluster, own: u64, transport: &dyn Transport) -> bool {
-    let fit = thread::scope(|scope| {
-        // All are asked before the first answer is waited for.
-        let mut asked = Vec::new();
-        for peer in cluster.voters().filter(|voter| voter.id != own) {
-            let query =
-                thread::Builder::new().spawn_scoped(scope, move || ask_if_fit(peer, transport));
-            asked.extend(query.ok());
-        }
-        asked.into_iter().filter_map(|query| query.join().ok()).filter(|is_fit| *is_fit).count()
-    });
+    let others: Vec<_> = cluster.voters().filter(|voter| voter.id != own).collect();
+    let answers = in_parallel(&others, |peer| ask_if_fit(peer, transport));
+    let fit = answers.into_iter().filter(|is_fit| *is_fit).count();
     quorum::is_majority(fit, cluster.voters().count())
 }
 

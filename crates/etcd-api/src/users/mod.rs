@@ -48,7 +48,7 @@ impl Default for UsersConfig {
             tokens: TokenKind::default(),
             bcrypt_cost: 10,
             names_from_certificates: false,
-            strict_check: false,
+            strict_check: true,
         }
     }
 }

@@ -5,17 +5,17 @@
 
 use std::{
     fmt,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, SystemTime},
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use oarlock_kv::auth::{AuthError, Change, Identity, TokenHash, Users};
-use oarlock_kv::{
-    Reply,
-    command::{Action, Entry},
-};
+use oarlock_kv::command::{Action, Entry};
 use parking_lot::Mutex;
 use ring::{
     digest::{SHA256, digest},
@@ -68,6 +68,8 @@ enum Provider {
 struct SimpleTokens {
     ttl: Duration,
     replayed_through: u64,
+    /// Whether the member has caught up since its start. Until then, a login may be of any age.
+    has_caught_up: AtomicBool,
     /// The zero of the sessions' clock, which setting the system's time does not move.
     started: Instant,
     sessions: Mutex<Sessions<TokenHash>>,
@@ -86,7 +88,14 @@ impl Tokens {
             TokenKind::Simple { ttl } => {
                 let sessions = Mutex::new(Sessions::new(MAX_SIMPLE_TOKENS));
                 let started = Instant::now();
-                Provider::Simple(SimpleTokens { ttl, replayed_through, started, sessions })
+                let has_caught_up = AtomicBool::new(false);
+                Provider::Simple(SimpleTokens {
+                    ttl,
+                    replayed_through,
+                    has_caught_up,
+                    started,
+                    sessions,
+                })
             }
             TokenKind::Jwt(jwt) => {
                 let verified = Mutex::new(Sessions::new(MAX_CACHED_JWTS));
@@ -101,8 +110,19 @@ impl Tokens {
         let is_replayed = index <= simple.replayed_through;
         let rounded_up = Duration::from_secs(issued.saturating_add(1));
         let age = unix_time().saturating_sub(rounded_up);
-        if !is_replayed && age < simple.ttl {
+
+        // This member's clock is behind, so it cannot tell whether the token has expired (U7).
+        let is_in_future = issued > unix_time().as_secs();
+        let has_unknown_age = is_in_future && !simple.has_caught_up.load(Ordering::Acquire);
+        if !is_replayed && !has_unknown_age && age < simple.ttl {
             simple.admit(token, caller, simple.ttl - age);
+        }
+    }
+
+    /// Notes that the member has applied all logins from before its start.
+    pub(crate) fn end_catch_up(&self) {
+        if let Provider::Simple(simple) = &*self.0 {
+            simple.has_caught_up.store(true, Ordering::Release);
         }
     }
 
@@ -110,7 +130,7 @@ impl Tokens {
     ///
     /// # Errors
     /// [`Error::Auth`] if the credentials have ended before the login's entry.
-    pub(crate) async fn issue<F: Future<Output = Result<Reply, Error>>>(
+    pub(crate) async fn issue<F: Future<Output = Result<(), Error>>>(
         &self,
         propose: impl FnOnce(Bytes) -> F,
         caller: &Identity,
@@ -121,8 +141,7 @@ impl Tokens {
                 // RSA takes milliseconds. The pool for passwords bounds the rate of these tasks.
                 let jwt = signed.jwt.clone();
                 let caller = caller.clone();
-                let token = tokio::task::spawn_blocking(move || jwt.sign(&caller, unix_time()));
-                token.await.map_err(|_| Error::Stopped)?
+                oarlock_grpc::run_job(move || jwt.sign(&caller, unix_time())).await?
             }
         }
     }
@@ -175,7 +194,7 @@ impl fmt::Debug for Tokens {
 }
 
 impl SimpleTokens {
-    async fn issue<F: Future<Output = Result<Reply, Error>>>(
+    async fn issue<F: Future<Output = Result<(), Error>>>(
         &self,
         propose: impl FnOnce(Bytes) -> F,
         caller: &Identity,

@@ -1,12 +1,16 @@
 //! The sender of a request.
 
-use std::{fmt, sync::OnceLock};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+};
 
 use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
 use oarlock_grpc::{ConnectionBudget, Peer};
 use oarlock_kv::auth::Identity;
 
 use super::ConnectionWatches;
+use crate::metrics::CallNotes;
 
 // A name that is given as text would be parsed for each request.
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
@@ -46,18 +50,21 @@ pub(crate) struct Caller {
     watches: Option<ConnectionWatches>,
     /// Whether the work may outlive the connection.
     is_detached: bool,
+    /// For the log of calls. `None` in a batch.
+    pub(super) notes: Option<Arc<CallNotes>>,
 }
 
 impl Caller {
     /// The caller of a request on the gRPC routes. The batch loop passes a call on with the caller that it had there.
     pub(crate) fn of_request(headers: &HeaderMap, mut extensions: Extensions) -> Self {
-        extensions.remove().unwrap_or_else(|| Self {
+        let caller = extensions.remove().unwrap_or_else(|| Self {
             requires_leader: requires_leader(headers),
             token: Token::of(headers),
             peer: extensions.remove(),
             watches: extensions.remove(),
             ..Self::default()
-        })
+        });
+        Self { notes: extensions.remove(), ..caller }
     }
 
     /// The caller of a call in a batch.
@@ -74,6 +81,11 @@ impl Caller {
     /// Who the client is, as a validation has found. Anonymous while users are not enabled.
     pub(crate) fn identity(&self) -> Identity {
         self.identity.get().cloned().unwrap_or_default()
+    }
+
+    /// The user that a validation has found.
+    pub(crate) fn known_identity(&self) -> Option<&Identity> {
+        self.identity.get()
     }
 
     /// The client's address, and the name in its certificate.

@@ -59,6 +59,7 @@ mod tests {
         };
         let txn = |success| TxnRequest { success, ..Default::default() };
         let nested = |success| op(Request::RequestTxn(txn(success)));
+
         for (ops, expected) in [
             (vec![delete("b"), put("zz")], Err(Refusal::DuplicateKey)),
             (vec![put("b"), delete("b")], Err(Refusal::DuplicateKey)),

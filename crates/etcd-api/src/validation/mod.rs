@@ -20,7 +20,7 @@ use rights::UsersCache;
 pub(crate) use rights::{KnownUsers, Principal, is_about_caller};
 
 mod rules;
-pub(crate) use rules::{Rules, StreamOf};
+pub(crate) use rules::{Rules, StreamOf, is_serializable};
 
 mod watch_limits;
 pub(crate) use watch_limits::{ConnectionWatches, WatchShare};
@@ -116,8 +116,8 @@ impl Validator {
             .push((std::any::type_name::<R>(), caller.peer().map(|peer| peer.address())));
 
         let needs = request.needs();
-        let needs_sound_member = needs.voter || needs.own_state;
-        if member.vitals.is_quarantined && needs_sound_member {
+        let needs_healthy_member = needs.voter || needs.own_state;
+        if member.vitals.is_quarantined && needs_healthy_member {
             return Err(Error::CannotFollow); // a member in quarantine serves nothing (M20)
         }
         if needs.voter && member.is_learner {
@@ -131,7 +131,7 @@ impl Validator {
         }
         if needs.own_state && member.is_behind {
             // The state may be from before the users were enabled (U10).
-            return Err(if member.vitals.leader == 0 { Error::NoLeader } else { Error::TimedOut });
+            return Err(request.refusal_before_catch_up(member));
         }
 
         // A malformed request is reported first, as in etcd, unless it is costly to check.

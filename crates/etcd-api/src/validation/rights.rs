@@ -137,6 +137,9 @@ impl Validator {
             }
             (None, _) => Identity::Anonymous,
         };
+        if let Some(notes) = &caller.notes {
+            notes.user.get_or_init(|| identity.clone());
+        }
         Ok(caller.identity.get_or_init(|| identity))
     }
 

@@ -10,7 +10,7 @@ use oarlock_kv::{
     Level, Shared,
     auth::Access,
     check_delete_range, check_put, check_range, check_txn, is_read_only,
-    pb::{request_op::Request, watch_request::RequestUnion},
+    pb::{RequestOp, request_op::Request, watch_request::RequestUnion},
     rights,
 };
 use oarlock_membership::check_peer_url;
@@ -26,6 +26,11 @@ const MAX_TTL_SECS: i64 = 9_000_000_000;
 pub(crate) trait Rules {
     /// The members that serve the request.
     fn needs(&self) -> Needs;
+
+    /// The error of a member that has not caught up since its start, if the request needs that.
+    fn refusal_before_catch_up(&self, member: &MemberState) -> Error {
+        if member.vitals.leader == 0 { Error::NoLeader } else { Error::TimedOut }
+    }
 
     /// The number of operations that wait in memory while the request is served.
     fn operations(&self) -> usize {
@@ -57,13 +62,17 @@ pub(crate) struct Needs {
     /// The answer may tell of this member's state without a leader's word that it is current. So the request waits
     /// until the member has caught up after its start (U10).
     pub(super) own_state: bool,
+    /// The request is a write or a linearizable read, so only the current rights may deny it (U12).
+    pub(crate) current_rights: bool,
 }
 
 impl Needs {
-    const NOTHING: Self = Self { voter: false, leader_if_asked: false, own_state: false };
+    const NOTHING: Self =
+        Self { voter: false, leader_if_asked: false, own_state: false, current_rights: false };
     const STATE: Self = Self { own_state: true, ..Self::NOTHING };
     const VOTER: Self = Self { voter: true, ..Self::STATE };
-    const VOTER_AND_LEADER: Self = Self { leader_if_asked: true, ..Self::VOTER };
+    const CHANGE: Self = Self { current_rights: true, ..Self::VOTER };
+    const VOTER_AND_LEADER: Self = Self { leader_if_asked: true, ..Self::CHANGE };
     /// For requests that only the log answers, or a state that the leader has confirmed.
     const CONSENSUS: Self = Self { own_state: false, ..Self::VOTER_AND_LEADER };
 }
@@ -105,13 +114,26 @@ needs!(VOTER_AND_LEADER, anybody:
 needs!(NOTHING, anybody: election::ProclaimRequest, election::ResignRequest);
 
 needs!(VOTER, user: pb::MemberListRequest);
-needs!(VOTER, root: pb::MemberRemoveRequest, pb::MemberPromoteRequest);
+needs!(CHANGE, root: pb::MemberRemoveRequest, pb::MemberPromoteRequest);
 needs!(VOTER, root: pb::DefragmentRequest, pb::MoveLeaderRequest);
 needs!(VOTER, root: pb::HashRequest, pb::HashKvRequest);
 
 // Learners serve these too, as in etcd. The status shows how a member catches up, as its metrics do to anybody.
 needs!(NOTHING, user: pb::StatusRequest);
-needs!(STATE, root: pb::SnapshotRequest);
+
+impl Rules for pb::SnapshotRequest {
+    fn needs(&self) -> Needs {
+        Needs::STATE
+    }
+
+    fn refusal_before_catch_up(&self, _: &MemberState) -> Error {
+        Error::BackupBeforeCatchUp
+    }
+
+    fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
+        caller.root()
+    }
+}
 
 // A validated stream outlives a short time without a leader. The leader checks the rights to the lease's keys.
 needs!(NOTHING, user: pb::LeaseKeepAliveRequest);
@@ -162,7 +184,7 @@ impl Rules for pb::AuthRoleGetRequest {
 
 impl Rules for pb::AlarmRequest {
     fn needs(&self) -> Needs {
-        Needs::VOTER
+        if self.action() == AlarmAction::Get { Needs::VOTER } else { Needs::CHANGE }
     }
 
     fn authorize(&self, caller: &Principal<'_>) -> Result<(), Error> {
@@ -184,7 +206,11 @@ impl Rules for pb::WatchRequest {
 
 impl Rules for pb::RangeRequest {
     fn needs(&self) -> Needs {
-        Needs { voter: !self.serializable, own_state: self.serializable, ..Needs::CONSENSUS }
+        if self.serializable {
+            Needs { leader_if_asked: true, ..Needs::STATE }
+        } else {
+            Needs::CONSENSUS
+        }
     }
 
     fn check(&self, _: &Validator, _: &MemberState) -> Result<(), Error> {
@@ -226,7 +252,8 @@ impl Rules for pb::DeleteRangeRequest {
 
 impl Rules for pb::TxnRequest {
     fn needs(&self) -> Needs {
-        Needs::VOTER_AND_LEADER // also one that writes, since the check of its cost tells of the keys
+        // Also one that writes needs this member's state, since the check of its cost tells of the keys.
+        Needs { current_rights: !is_serializable(self), ..Needs::VOTER_AND_LEADER }
     }
 
     fn operations(&self) -> usize {
@@ -274,7 +301,7 @@ impl Rules for pb::LeaseGrantRequest {
 
 impl Rules for pb::MemberAddRequest {
     fn needs(&self) -> Needs {
-        Needs::VOTER
+        Needs::CHANGE
     }
 
     fn check(&self, validator: &Validator, _: &MemberState) -> Result<(), Error> {
@@ -288,7 +315,7 @@ impl Rules for pb::MemberAddRequest {
 
 impl Rules for pb::MemberUpdateRequest {
     fn needs(&self) -> Needs {
-        Needs::VOTER
+        Needs::CHANGE
     }
 
     fn check(&self, validator: &Validator, _: &MemberState) -> Result<(), Error> {
@@ -300,10 +327,29 @@ impl Rules for pb::MemberUpdateRequest {
     }
 }
 
+/// The most peer URLs of one member. Users bring one for each network.
+const MAX_PEER_URLS: usize = 100;
+
 /// Makes etcd's check of URLs given at run time, and checks that this member can dial them.
 fn check_urls(urls: &[String], has_tls: bool) -> Result<(), Error> {
+    if urls.len() > MAX_PEER_URLS {
+        return Err(Error::TooManyUrls { max: MAX_PEER_URLS });
+    }
+
     let are_valid = urls.iter().all(|url| check_peer_url(url).is_ok());
     let lacks_tls = !has_tls && urls.iter().any(|url| url.starts_with("https://"));
     let is_dialable = check_peer_urls(0, urls).is_ok() && !lacks_tls;
     if are_valid && is_dialable { Ok(()) } else { Err(Error::BadUrls) }
+}
+
+/// Whether the transaction accepts a stale state: it has reads, and all of them are serializable. A comparison cannot
+/// ask for that, so a transaction without reads is answered from a linearizable state. (etcd's `isTxnSerializable`
+/// allows a stale state for one without reads.)
+pub(crate) fn is_serializable(txn: &pb::TxnRequest) -> bool {
+    let mut ops = txn.success.iter().chain(&txn.failure).peekable();
+    ops.peek().is_some() && ops.all(is_serializable_range)
+}
+
+fn is_serializable_range(op: &RequestOp) -> bool {
+    matches!(&op.request, Some(Request::RequestRange(range)) if range.serializable)
 }

@@ -61,6 +61,8 @@ const KEEPALIVE: &str = "clients that vanish are noticed at intervals of the ser
 
 /// The server's flags that etcd lacks.
 const ONLY_OURS: &[&str] = &[
+    "bootstrap-with-majority",
+    "bump-revision",
     "client-cert-allowed-cn",
     "dry-run",
     "founding-delay",
@@ -176,9 +178,9 @@ const GROUPS: &[Group] = &[
         treatment: Warned("there are no profiles and traces to fetch"),
     },
     Group {
-        names: &["warning-apply-duration", "warning-unary-request-duration"],
-        defaults: &["100ms", "300ms", "0"],
-        treatment: Warned("slow requests are not logged one by one"),
+        names: &["warning-apply-duration"],
+        defaults: &["100ms", "0"],
+        treatment: Warned("slow requests are logged by --warning-unary-request-duration"),
     },
     // Tuning of parts that do not exist here.
     Group {
@@ -393,6 +395,7 @@ mod tests {
             assert!(judge(name, value).is_err(), "{name}={value}");
             assert_eq!(judge(name, ""), Ok(None), "{name}, empty");
         }
+
         for (name, value) in [
             ("enable-v2", "False"),
             ("proxy", "off"),
@@ -402,6 +405,7 @@ mod tests {
         ] {
             assert_eq!(judge(name, value), Ok(None), "{name}={value}");
         }
+
         for name in ["experimental-initial-corrupt-check", "enable-v2"] {
             let warning = judge(name, "True").expect("taken");
             assert!(warning.is_some_and(|text| text.starts_with("--it is etcd's")), "{name}");

@@ -272,6 +272,7 @@ mod tests {
         ] {
             assert_eq!(number::<i64>(text), Ok(value), "{text}");
         }
+
         for text in ["", "-", "_1", "1_", "1__0", "0x", "1k", "1.5", "--1", "+-1", "0x-1", " 1"] {
             assert!(number::<i64>(text).is_err(), "{text}");
         }

@@ -7,16 +7,16 @@ use super::LOGGING;
 /// The flags for the log. [`Logger::new`](crate::Logger::new) reads them, and `--log-level`.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = LOGGING)]
-pub struct LogFlags {
+pub(crate) struct LogFlags {
     /// "json" or "console" for lines as etcd writes them, or "text" [default: text, or json with --logger=zap].
     #[arg(long, value_name = "FORMAT")]
-    pub log_format: Option<String>,
+    pub(crate) log_format: Option<String>,
     /// With "zap", the default of --log-format is json.
     #[arg(long, value_name = "NAME")]
-    pub logger: Option<String>,
+    pub(crate) logger: Option<String>,
     /// Where the log goes, separated by commas: stderr ("default"), stdout, systemd/journal, or files to append to.
     #[arg(long, value_name = "OUTPUTS", default_value = "default", alias = "log-output")]
-    pub log_outputs: String,
+    pub(crate) log_outputs: String,
 }
 
 /// The form of a log line.

@@ -1,5 +1,7 @@
 //! Merges the command line, the environment and the configuration file into one list of flags, and parses that.
 
+use std::collections::HashSet;
+
 use clap::{
     ArgMatches, Command, CommandFactory, FromArgMatches,
     error::{ContextKind, ContextValue, ErrorKind},
@@ -7,7 +9,9 @@ use clap::{
 };
 
 use super::{
-    CHECK_CONFIG, Cli, Tool, etcd_flags, file, gates, go,
+    CHECK_CONFIG, Cli, Tool,
+    demand::is_demand,
+    etcd_flags, file, gates, go,
     settings::{Setting, Source, has_name, own_flag},
 };
 use crate::error::{ConfigError, invalid};
@@ -17,17 +21,15 @@ const ENV_PREFIX: &str = "ETCD_";
 /// Variables of etcd with this prefix that belong to no flag.
 const NO_FLAGS: [&str; 2] = ["ETCD_VERSION", "ETCD_UNSUPPORTED_ARCH"];
 /// The flags that count beside a configuration file. A rescue must not be carried out because --dry-run was ignored,
-/// levels never go back, and a member that is to stay closed must not serve.
-const BESIDE_FILE: [&str; 5] =
-    ["max-levels", "dry-run", "uncommitted-tail", "keep-cluster-id", "strict-auth-check"];
-/// The flags that may stand beside their variables, and override them, because released versions started with both.
-const MAY_BE_SHADOWED: [&str; 6] = [
-    "discovery-srv-name",
-    "enable-lease-checkpoint-persist",
-    "feature-gates",
-    "log-format",
-    "log-outputs",
-    "logger",
+/// levels never go back, and the flags that a waiting member names have to work as they are typed.
+const BESIDE_FILE: [&str; 7] = [
+    "max-levels",
+    "dry-run",
+    "uncommitted-tail",
+    "keep-cluster-id",
+    "bump-revision",
+    "strict-auth-check",
+    "bootstrap-with-majority",
 ];
 
 /// Why the command line is not valid.
@@ -144,10 +146,12 @@ pub fn parse(
         .map_err(|error| CliError::Clap(with_tool_variable(error, &env)))?;
 
     let mut warnings = Vec::new();
+    let mut demand = None;
     match alone.subcommand_name() {
         None => {
             settings.extend(variables(&command, env, &mut warnings));
-            settings = with_file(&command, settings, &mut warnings)?;
+            demand = find_demand(&settings);
+            settings = with_file(&command, settings, &mut warnings, &mut demand)?;
             check_shadowed(&command, &settings)?;
             // The last of several counts.
             settings.sort_by_key(|setting| setting.source == Source::CommandLine);
@@ -174,6 +178,7 @@ pub fn parse(
         .filter(|id| on_command_line(&matches, id))
         .map(|id| id.replace('_', "-"))
         .collect();
+    cli.serve.demand = demand;
     warnings.extend(cli.serve.log.warnings());
     if is_check {
         cli.tool = Some(Tool::CheckConfig);
@@ -270,11 +275,20 @@ fn variables(
     settings
 }
 
-/// If `given` names a configuration file, the file's settings replace the others, as in etcd.
+/// The flag or variable that demands client certificates. Of a repeated flag, the last value counts.
+fn find_demand(settings: &[Setting]) -> Option<String> {
+    let mut names = HashSet::new();
+    let mut last = settings.iter().rev().filter(|setting| names.insert(&setting.name));
+    last.find(|setting| is_demand(&setting.name, &setting.value)).map(Setting::spelled)
+}
+
+/// If `given` names a configuration file, the file's settings replace the others, as in etcd. A `demand` for client
+/// certificates stays.
 fn with_file(
     command: &Command,
     given: Vec<Setting>,
     warnings: &mut Vec<String>,
+    demand: &mut Option<String>,
 ) -> Result<Vec<Setting>, CliError> {
     let (files, others): (Vec<_>, Vec<_>) =
         given.into_iter().partition(|setting| setting.name == "config-file");
@@ -283,9 +297,10 @@ fn with_file(
         return Ok(others);
     };
 
-    let (mut settings, of_file) = file::read(command, file.value.as_ref())
+    let content = file::read(command, file.value.as_ref())
         .map_err(|error| usage(format_args!("{}: {error}", file.spelled())))?;
-    warnings.extend(of_file);
+    warnings.extend(content.warnings);
+    *demand = content.demand.or(demand.take());
 
     let (kept, ignored): (Vec<_>, Vec<_>) =
         others.into_iter().partition(|setting| BESIDE_FILE.contains(&setting.name.as_str()));
@@ -297,6 +312,7 @@ fn with_file(
             .push(format!("only {file} counts, as in etcd, so these have no effect: {ignored}"));
     }
 
+    let mut settings = content.settings;
     settings.extend(kept);
     settings.push(file);
     Ok(settings)
@@ -309,7 +325,6 @@ fn check_shadowed(command: &Command, settings: &[Setting]) -> Result<(), CliErro
         if let Source::Variable(variable) = &setting.source
             && let Some(arg) = own_flag(command, &setting.name)
             && flags.clone().any(|flag| has_name(arg, &flag.name))
-            && !MAY_BE_SHADOWED.contains(&arg.get_long().unwrap_or_default())
         {
             return Err(CliError::Shadowed { variable: variable.clone() });
         }
@@ -372,8 +387,18 @@ mod tests {
 
     #[test]
     fn a_flag_and_its_variable_at_once_are_refused() {
-        let error = parse("--name a", &[("ETCD_NAME", "b")]).expect_err("conflict");
-        assert_matches!(error, CliError::Shadowed { variable } if variable == "ETCD_NAME");
+        for (flag, variable, value) in [
+            ("name", "ETCD_NAME", "a"),
+            ("discovery-srv-name", "ETCD_DISCOVERY_SRV_NAME", "a"),
+            ("enable-lease-checkpoint-persist", "ETCD_ENABLE_LEASE_CHECKPOINT_PERSIST", "true"),
+            ("feature-gates", "ETCD_FEATURE_GATES", "LeaseCheckpoint=true"),
+            ("log-format", "ETCD_LOG_FORMAT", "json"),
+            ("log-outputs", "ETCD_LOG_OUTPUTS", "stdout"),
+            ("logger", "ETCD_LOGGER", "zap"),
+        ] {
+            let error = parse(&format!("--{flag}={value}"), &[(variable, value)]).expect_err(flag);
+            assert_matches!(error, CliError::Shadowed { variable: named } if named == variable);
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::{fmt, path::PathBuf, time::Duration};
 use clap::{ArgAction::Set, Args, Subcommand, ValueEnum};
 use oarlock_membership::Levels;
 
-use super::{TailChoice, UNSAFE, go};
+use super::{DEFAULT_BUMP, TailChoice, UNSAFE, go};
 
 /// Backups, in etcd's format: from an oarlock or an etcd, and for either.
 #[derive(Debug, Subcommand)]
@@ -52,6 +52,12 @@ pub struct SaveFlags {
     #[arg(value_parser = go::boolean, action = Set, default_missing_value = "true", default_value = "false")]
     #[arg(value_name = "BOOL", help_heading = UNSAFE)]
     pub insecure_skip_tls_verify: bool,
+    /// Save also from a member that knows no leader, as after the loss of the majority. The backup may then lack
+    /// acknowledged writes.
+    #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
+    #[arg(value_name = "BOOL", default_missing_value = "true", default_value = "false")]
+    #[arg(help_heading = UNSAFE)]
+    pub without_leader: bool,
     /// Give up after this time [default: never].
     #[arg(long, value_name = "TIME", value_parser = go::duration)]
     pub command_timeout: Option<Duration>,
@@ -180,16 +186,16 @@ pub struct RestoreFlags {
     #[arg(value_name = "BOOL", default_missing_value = "true", default_value = "false")]
     #[arg(help_heading = UNSAFE)]
     pub skip_hash_check: bool,
-    /// Add this number to the backup's latest revision. Needs --mark-compacted.
+    /// Add this number to the backup's latest revision, and let all earlier ones count as compacted.
     ///
-    /// Choose more revisions than were made since the backup. Clients that keep a copy of the keys, such as Kubernetes'
-    /// controllers, then read all keys again. Without this flag they can miss changes.
-    #[arg(long, value_name = "N", value_parser = go::number::<u64>, default_value_t = 0)]
+    /// Choose more revisions than were given out since the backup, also by an earlier restore of it. With 0, revisions
+    /// are given out again: watches miss changes, and comparisons and fencing tokens can pass wrongly.
+    #[arg(long, value_name = "N", value_parser = go::number::<u64>, default_value_t = DEFAULT_BUMP)]
     pub bump_revision: u64,
-    /// Let all revisions before the new latest one count as compacted, which needs --bump-revision.
+    /// As in etcdutl. It follows from --bump-revision, so you may leave it out.
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
-    #[arg(value_name = "BOOL", default_missing_value = "true", default_value = "false")]
-    pub mark_compacted: bool,
+    #[arg(value_name = "BOOL", default_missing_value = "true")]
+    pub mark_compacted: Option<bool>,
     /// Leave out the backup's users and roles: the way back in after a lost root password. Everybody who reaches the
     /// new cluster can then read and write all keys, until users are enabled again.
     #[arg(long, num_args = 0..=1, require_equals = true, value_parser = go::boolean, action = Set)]
@@ -202,7 +208,7 @@ pub struct RestoreFlags {
     pub max_levels: Option<Levels>,
     /// Has no effect: the data is not mapped.
     #[arg(long, value_name = "BYTES", hide = true)]
-    pub initial_memory_map_size: Option<String>,
+    pub(crate) initial_memory_map_size: Option<String>,
 }
 
 #[cfg(test)]

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use oarlock_transport::tls::{HandshakeFault, Role, Tls, TlsError, TlsOptions, TlsVersion};
+use oarlock_transport::tls::{
+    HandshakeFault, Role, Tls, TlsError, TlsOptions, TlsVersion, Validity,
+};
 
 use super::self_signed::SelfSigned;
 use crate::{
@@ -166,7 +168,7 @@ impl Certificates {
         }
         let tls = Tls::load(self.options.clone());
         tls.and_then(|tls| tls.check_own(self.role.clone()).map(|()| tls))
-            .map_err(|error| self.failure(&error))
+            .map_err(|error| self.failure(&error).caused_by(&error))
     }
 
     /// Names the hosts at which the other members dial this one with TLS.
@@ -179,10 +181,10 @@ impl Certificates {
     }
 
     /// As [`load`](Self::load), but writes nothing: files that a start would make may be missing.
-    pub(crate) fn check(&self) -> Result<(), ConfigError> {
+    pub(crate) fn check(&self) -> Result<Vec<Validity>, ConfigError> {
         match &self.self_signed {
-            Some(own) if !own.exists() => Ok(()),
-            _ => self.load().map(drop),
+            Some(own) if !own.exists() => Ok(Vec::new()),
+            _ => Ok(self.load()?.validities()),
         }
     }
 
@@ -376,15 +378,20 @@ mod tests {
         let path = |name: &str| dir.path().join(name).display().to_string();
         let (cert, key) = (path("cert.pem"), path("key.pem"));
         let load = |line: &str| {
-            let line = format!("--cert-file {cert} --key-file {key} {line}");
+            let line = format!(
+                "--listen-client-urls https://127.0.0.1:1 --advertise-client-urls https://127.0.0.1:1 \
+                 --cert-file {cert} --key-file {key} {line}"
+            );
             let certificates = config(&line).expect("valid flags").client_certificates;
             certificates.expect("given").load().map(drop)
         };
         let error = load("").expect_err("no files").message;
         assert!(error.starts_with("--cert-file: cannot read ") && error.contains(&cert), "{error}");
+
         let request = oarlock_transport::tls::Request::new(["localhost"]);
         request.self_signed().expect("made").write(&cert, &key).expect("written");
         load("").expect("both are there");
+
         for (line, text) in [
             (format!("--trusted-ca-file {key}"), "--key-file, --trusted-ca-file: "),
             (format!("--trusted-ca-file {cert} --client-crl-file {key}"), "--client-crl-file: "),

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_lookup_founds_nothing() {
+    fn a_failed_lookup_bootstraps_nothing() {
         let (plain, secure) = ("_etcd-server._tcp.db", "_etcd-server-ssl._tcp.db");
         let own: Answer = Ok(&[("localhost", 1)]);
         // A socket that is connected to itself hears nobody else, and keeps its port from the name servers.

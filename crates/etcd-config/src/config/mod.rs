@@ -9,7 +9,7 @@ use std::{
 use oarlock_membership::{Levels, parse_initial_cluster, same_urls};
 
 use crate::{
-    cli::{ServeFlags, TailChoice, gates, go, logs::Format},
+    cli::{DEFAULT_BUMP, PlanFlags, ServeFlags, TailChoice, gates, go, logs::Format},
     data_dir,
     error::{ConfigError, invalid},
 };
@@ -21,6 +21,12 @@ pub use certificates::Certificates;
 
 mod discovery;
 pub use discovery::Discovery;
+
+mod invitations;
+pub use invitations::Invitations;
+
+mod unlisted;
+pub use unlisted::ListCheck;
 
 mod ports;
 mod resolver;
@@ -48,6 +54,8 @@ pub(crate) const DEFAULT_CLUSTER: &str = "default=http://localhost:2380";
 const DEFAULT_CATCHUP_ENTRIES: u64 = 5_000;
 /// The default limit for keys and values in bytes, as in etcd.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+/// As in etcd.
+const DEFAULT_SLOW_REQUEST: Duration = Duration::from_millis(300);
 /// The default interval of progress notifications, as in etcd.
 const DEFAULT_PROGRESS: Duration = Duration::from_secs(600);
 
@@ -60,7 +68,7 @@ const SHORTEST_PROGRESS: Duration = Duration::from_millis(100);
 /// The upper limit of the election timeout in milliseconds, as in etcd.
 const MAX_ELECTION_TIMEOUT_MS: u64 = 50_000;
 
-/// Whether to found a cluster or to join one.
+/// Whether to bootstrap a cluster or to join one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InitialState {
     /// Found the cluster of `--initial-cluster`.
@@ -76,8 +84,21 @@ pub struct ForceNew {
     pub tail: TailChoice,
     /// Whether the cluster keeps its id.
     pub keep_cluster_id: bool,
+    /// How many revisions the state skips.
+    pub bump_revision: u64,
     /// Whether the plan is only shown.
     pub dry_run: bool,
+}
+
+impl From<&PlanFlags> for ForceNew {
+    fn from(flags: &PlanFlags) -> Self {
+        Self {
+            tail: flags.uncommitted_tail.unwrap_or(TailChoice::Keep),
+            keep_cluster_id: flags.keep_cluster_id,
+            bump_revision: flags.bump_revision.unwrap_or(DEFAULT_BUMP),
+            dry_run: flags.dry_run,
+        }
+    }
 }
 
 /// How much history automatic compaction keeps.
@@ -123,7 +144,7 @@ pub struct Config {
     pub advertise_client: Vec<String>,
     /// Where the client URLs come from.
     pub(crate) client_origin: Origin,
-    /// The name and the peer URLs of each founding member. Empty until `discovery` has looked them up.
+    /// The name and the peer URLs of each bootstrap member. Empty until `discovery` has looked them up.
     pub initial_cluster: Vec<(String, Vec<String>)>,
     /// Where the founders are looked up, if they are not listed.
     pub discovery: Option<Discovery>,
@@ -131,6 +152,8 @@ pub struct Config {
     pub moved_members: Vec<(String, Vec<String>)>,
     /// How long a founder listens for a cluster that knows it; `None` for the usual time.
     pub founding_delay: Option<Duration>,
+    /// Whether a founder goes ahead although other founders are silent.
+    pub bootstraps_with_majority: bool,
     /// What a member without data does.
     pub initial_state: InitialState,
     /// Part of the ids of a new cluster and its members.
@@ -154,7 +177,7 @@ pub struct Config {
     /// The largest request, in bytes.
     pub max_request_bytes: usize,
     /// The value of `--max-request-bytes`, which may be more than the log takes.
-    pub given_request_bytes: usize,
+    pub(crate) given_request_bytes: usize,
     /// The most open requests of one connection; `None` for the server's own limit.
     pub max_streams: Option<u32>,
     /// Whether this member records the remaining time of leases while it leads.
@@ -171,6 +194,8 @@ pub struct Config {
     pub strict_reconfig_check: bool,
     /// The interval of progress notifications for idle watches that ask for them.
     pub watch_progress_interval: Duration,
+    /// A unary request that takes longer is logged as a warning.
+    pub slow_request: Duration,
     /// The shortest lease that is granted.
     pub min_lease_ttl_secs: i64,
     /// How long a request may wait for a leader.
@@ -181,9 +206,9 @@ pub struct Config {
     pub corrupt_check: Duration,
     /// Whether the API is served as JSON, too.
     pub json_gateway: bool,
-    /// The origins whose pages may read answers; empty for all.
+    /// The origins whose pages may send requests; `*` stands for all.
     pub cors_origins: Vec<String>,
-    /// The host names to which HTTP answers; empty for all.
+    /// The host names to which HTTP answers; `*` stands for all.
     pub host_whitelist: Vec<String>,
     /// The order for a rescue, if there is one.
     pub force_new: Option<ForceNew>,
@@ -253,11 +278,12 @@ impl Config {
         // Unlike in etcd, a member that is listed with the default URL keeps it.
         let keeps_flag = peer_origin == Origin::Flag || is_listed_so;
         let is_claimed = keeps_flag && flags.is_given("initial-advertise-peer-urls");
+        let given_peer = advertise_peer.clone();
         let advertise_peer =
             peer_origin.derived(&listen_peer).filter(|_| !keeps_flag).unwrap_or(advertise_peer);
 
         let has_list = list.is_some() || discovery.is_some();
-        let founding_delay = founding_delay(flags, has_list, peer_origin);
+        let founding_delay = founding_delay(flags, has_list, &listen_peer);
         let initial_cluster = match list {
             Some(list) => list,
             None if discovery.is_some() => Vec::new(),
@@ -269,17 +295,19 @@ impl Config {
             advertised("--advertise-client-urls", &flags.advertise_client_urls, Side::Clients)?;
         let client_origin =
             Origin::of(&advertise_client, DEFAULT_CLIENT_URL, &listen_client, address);
+        let given_client = advertise_client.clone();
         let advertise_client = client_origin.derived(&listen_client).unwrap_or(advertise_client);
-        let client_hosts = hosts(&for_clients, &advertise_client);
+        let client_hosts = hosts(&for_clients, &[&advertise_client[..], &given_client].concat());
         let client_certificates = Certificates::for_clients(&flags.tls, &data_dir, client_hosts)?;
 
-        let peer_hosts = hosts(&listen_peer, &advertise_peer);
+        let peer_hosts = hosts(&listen_peer, &[&advertise_peer[..], &given_peer].concat());
         let dialled_at = hosts([], &secure(&advertise_peer));
         let peer_certificates =
             Certificates::for_members(&flags.tls, &data_dir, peer_hosts, dialled_at)?;
 
         check_tls(&listen_peer, peer_certificates.as_ref(), "--peer-cert-file, --peer-key-file")?;
         check_tls(&for_clients, client_certificates.as_ref(), "--cert-file, --key-file")?;
+        check_demand(flags, listen_client.iter().chain(&listen_client_http))?;
 
         Ok(Self {
             listen_peer,
@@ -294,6 +322,7 @@ impl Config {
             initial_cluster,
             discovery,
             founding_delay,
+            bootstraps_with_majority: flags.bootstrap_with_majority,
             moved_members: moved_members(flags, peer_certificates.is_some())?,
             initial_state: initial_state(flags)?,
             token: flags.initial_cluster_token.clone(),
@@ -321,6 +350,10 @@ impl Config {
             quota_bytes: quota(flags),
             strict_reconfig_check: flags.strict_reconfig_check,
 
+            slow_request: match flags.warning_unary_request_duration {
+                Duration::ZERO => DEFAULT_SLOW_REQUEST,
+                limit => limit,
+            },
             watch_progress_interval: match flags.watch_progress_notify_interval {
                 Duration::ZERO => DEFAULT_PROGRESS,
                 interval => interval.max(SHORTEST_PROGRESS),
@@ -334,7 +367,7 @@ impl Config {
             corrupt_check: flags.corrupt_check_time,
             json_gateway: flags.enable_grpc_gateway,
             cors_origins: cors_origins(&flags.cors)?,
-            host_whitelist: allow_list(&flags.host_whitelist),
+            host_whitelist: host_whitelist(&flags.host_whitelist),
             force_new: force_new(flags)?,
             skip_rescue_check: flags.skip_rescue_check,
             self_repair: flags.self_repair,
@@ -405,7 +438,7 @@ impl Config {
         has_ca && self.listen_peer.iter().all(|listen| listen.url.starts_with("https://"))
     }
 
-    /// The peer URLs of the other founding members.
+    /// The peer URLs of the other bootstrap members.
     pub fn other_peer_urls(&self) -> Vec<String> {
         let others = self.initial_cluster.iter().filter(|(name, _)| *name != self.name);
         others.flat_map(|(_, urls)| urls.clone()).collect()
@@ -443,6 +476,30 @@ fn check_basics(flags: &ServeFlags) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Refuses a demand for client certificates that no URL for clients enforces (C11).
+fn check_demand<'a>(
+    flags: &ServeFlags,
+    mut for_clients: impl Iterator<Item = &'a ListenUrl>,
+) -> Result<(), ConfigError> {
+    let Some(demand) = &flags.demand else { return Ok(()) };
+    let has_ca = flags.tls.trusted_ca_file.as_deref().is_some_and(|file| !file.is_empty());
+    let has_tls = for_clients.any(|url| url.is_secure);
+    if has_ca && has_tls {
+        return Ok(());
+    }
+
+    let help = if has_ca {
+        "let a URL in --listen-client-urls begin with https"
+    } else {
+        "in the configuration file, put cert-file, key-file and trusted-ca-file below client-transport-security, and \
+         let a URL in listen-client-urls begin with https"
+    };
+    Err(invalid(format!(
+        "{demand} demands client certificates, but every client would be served without one"
+    ))
+    .help(format!("{help}; to serve all clients, take that setting out")))
+}
+
 /// The name and the peer URLs of each member.
 type List = Vec<(String, Vec<String>)>;
 
@@ -468,11 +525,15 @@ fn listen_if_any(flag: &str, list: &str) -> Result<Vec<ListenUrl>, ConfigError> 
     if list.is_empty() { Ok(Vec::new()) } else { listen(flag, list, Side::Clients) }
 }
 
-fn founding_delay(flags: &ServeFlags, has_list: bool, peer_origin: Origin) -> Option<Duration> {
-    // With the default addresses, a member is for a first try, and no other machine could have joined it. One that
-    // listens on 0.0.0.0 may have had a default route before, even if it has none now (M9).
-    let may_have_grown =
-        has_list || flags.is_given("initial-advertise-peer-urls") || peer_origin != Origin::Flag;
+fn founding_delay(
+    flags: &ServeFlags,
+    has_list: bool,
+    listen_peer: &[ListenUrl],
+) -> Option<Duration> {
+    // With the default addresses, a member is for a first try, and no other machine could have joined it (M9).
+    let may_have_grown = has_list
+        || flags.is_given("initial-advertise-peer-urls")
+        || listen_peer.iter().any(ListenUrl::is_public);
     let default = if may_have_grown { None } else { Some(Duration::ZERO) };
     flags.founding_delay.or(default)
 }
@@ -574,17 +635,21 @@ fn bad_retention(kept: &str, reason: impl std::fmt::Display) -> ConfigError {
     invalid(format!("--auto-compaction-retention={kept}: {reason}"))
 }
 
-/// Reads names that are separated by commas. `*` allows all names, as an empty list does.
-fn allow_list(list: &str) -> Vec<String> {
-    let names = list.split(',').map(str::trim).filter(|name| !name.is_empty());
-    let names: Vec<_> = names.map(str::to_owned).collect();
-    if names.iter().any(|name| name == "*") { Vec::new() } else { names }
+/// Reads names that are separated by commas.
+fn names(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|name| !name.is_empty())
 }
 
-/// Reads `--cors`. An origin needs a scheme, because a browser sends `https://example.com`, never `example.com`.
+/// Reads `--host-whitelist`. As in etcd, an empty list allows all names.
+fn host_whitelist(list: &str) -> Vec<String> {
+    let hosts: Vec<_> = names(list).map(str::to_owned).collect();
+    if hosts.is_empty() { vec!["*".to_owned()] } else { hosts }
+}
+
+/// Reads `--cors`. A browser sends `https://example.com`, with a scheme and without a slash at the end.
 fn cors_origins(list: &str) -> Result<Vec<String>, ConfigError> {
-    let origins = allow_list(list);
-    if let Some(name) = origins.iter().find(|name| !is_origin(name)) {
+    let origins: Vec<_> = names(list).map(|name| name.trim_end_matches('/').to_owned()).collect();
+    if let Some(name) = origins.iter().find(|name| *name != "*" && !is_origin(name)) {
         return Err(invalid(format!(
             "--cors: {name:?} is not an origin such as https://example.com"
         )));
@@ -602,6 +667,7 @@ fn force_new(flags: &ServeFlags) -> Result<Option<ForceNew>, ConfigError> {
         let stray = [
             ("--uncommitted-tail", plan.uncommitted_tail.is_some()),
             ("--keep-cluster-id", plan.keep_cluster_id),
+            ("--bump-revision", plan.bump_revision.is_some()),
             ("--dry-run", plan.dry_run),
             ("--skip-rescue-check", flags.skip_rescue_check),
         ];
@@ -612,11 +678,7 @@ fn force_new(flags: &ServeFlags) -> Result<Option<ForceNew>, ConfigError> {
             None => Ok(None),
         };
     }
-    Ok(Some(ForceNew {
-        tail: plan.uncommitted_tail.unwrap_or(TailChoice::Keep),
-        keep_cluster_id: plan.keep_cluster_id,
-        dry_run: plan.dry_run,
-    }))
+    Ok(Some(plan.into()))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use super::{
     Config, ListenUrl,
-    urls::{split, with_port},
+    urls::{is_secure, with_port},
 };
 use crate::error::{ConfigError, invalid};
 
@@ -90,7 +90,7 @@ fn fill_in(
     bound: &[ListenUrl],
 ) -> Result<(), ConfigError> {
     for url in urls.iter_mut().filter(|url| with_port(url, 1) != **url) {
-        let is_secure = split(url).0;
+        let is_secure = is_secure(url);
         let chosen = asked.iter().zip(bound).filter(|(asked, _)| {
             asked.is_secure == is_secure && asked.tcp().is_some_and(|address| address.port() == 0)
         });

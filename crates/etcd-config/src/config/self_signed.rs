@@ -85,8 +85,9 @@ impl SelfSigned {
         Ok(())
     }
 
-    fn failure(&self, error: &dyn std::error::Error) -> ConfigError {
+    fn failure(&self, error: &(dyn std::error::Error + 'static)) -> ConfigError {
         let dir = self.dir.display();
         ConfigError::new(ErrorKind::Io, format_args!("cannot make a certificate in {dir}: {error}"))
+            .caused_by(error)
     }
 }

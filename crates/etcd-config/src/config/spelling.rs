@@ -10,32 +10,73 @@ use super::{
 };
 use crate::error::{ConfigError, ErrorKind, invalid};
 
-/// `list` with the spellings of a cluster's `members`. An entry takes the URLs of a member if only these two have that
-/// address. Blocks for at most 2 s.
-pub fn respell(list: &[(String, Vec<String>)], members: &[Member]) -> List {
-    respell_by(Lookup::BRIEF, list, members)
+/// `list` with the spellings of a cluster's `members`, for a member that is about to ask for admission. Blocks for at
+/// most 10 s if the cluster has to know an entry with one of the `needed` names, and spells none like it; otherwise for
+/// at most 2 s.
+///
+/// # Errors
+/// The URL whose host cannot be resolved, if a needed entry may be a member under another spelling.
+pub fn respell(
+    list: &[(String, Vec<String>)],
+    needed: &[String],
+    members: &[Member],
+) -> Result<List, String> {
+    let mut entries = list.iter().filter(|(name, _)| needed.contains(name));
+    let is_known = entries.all(|(_, urls)| is_recorded(urls, members));
+    let lookup = if is_known { Lookup::BRIEF } else { Lookup::PATIENT };
+
+    let Spelling { list, unresolved } = respell_by(lookup, list, members);
+    match unresolved.into_iter().find(|(name, _)| needed.contains(name)) {
+        Some((_, url)) => Err(url),
+        None => Ok(list),
+    }
 }
 
-fn respell_by(lookup: Lookup, list: &[(String, Vec<String>)], members: &[Member]) -> List {
-    let is_recorded =
-        |urls: &[String]| members.iter().any(|member| same_urls(&member.peer_urls, urls));
-    let is_listed =
-        |member: &Member| list.iter().any(|(_, urls)| same_urls(&member.peer_urls, urls));
-    if members.iter().all(is_listed) {
-        return list.to_vec();
+/// A list in the spellings of a cluster.
+pub(super) struct Spelling {
+    pub(super) list: List,
+    /// The name of each entry that may be a member under another spelling, and the URL whose lookup has failed.
+    pub(super) unresolved: Vec<(String, String)>,
+}
+
+/// An entry takes the URLs of a member if only these two have that address.
+pub(super) fn respell_by(
+    lookup: Lookup,
+    list: &[(String, Vec<String>)],
+    members: &[Member],
+) -> Spelling {
+    if members.iter().all(|member| is_listed(member, list)) {
+        return Spelling { list: list.to_vec(), unresolved: Vec::new() };
     }
 
-    let unknown: Vec<_> = list.iter().map(|(_, urls)| urls).filter(|it| !is_recorded(it)).collect();
+    let entries = list.iter().map(|(_, urls)| urls);
+    let unknown: Vec<_> = entries.filter(|urls| !is_recorded(urls, members)).collect();
     let ours: Vec<_> = unknown.iter().copied().flatten().cloned().collect();
     let addresses = lookup.addresses(&ours, &urls_of(members));
     let recorded_spelling = |urls: &Vec<String>| {
         let member = only(members.iter().filter(|it| addresses.are_all_same(urls, &it.peer_urls)))?;
         only(unknown.iter().filter(|entry| addresses.are_all_same(entry, &member.peer_urls)))?;
-        (!is_listed(member)).then(|| member.peer_urls.clone())
+        (!is_listed(member, list)).then(|| member.peer_urls.clone())
     };
 
     let spellings = list.iter().map(|(_, urls)| recorded_spelling(urls).unwrap_or(urls.clone()));
-    list.iter().map(|(name, _)| name.clone()).zip(spellings).collect()
+    let list: List = list.iter().map(|(name, _)| name.clone()).zip(spellings).collect();
+
+    let mut unresolved = Vec::new();
+    for (name, urls) in list.iter().filter(|(_, urls)| !is_recorded(urls, members)) {
+        let mut unlisted = members.iter().filter(|member| !is_listed(member, &list));
+        let failed = unlisted.find_map(|member| addresses.failure_between(urls, &member.peer_urls));
+        unresolved.extend(failed.map(|url| (name.clone(), url.clone())));
+    }
+    Spelling { list, unresolved }
+}
+
+fn is_recorded(urls: &[String], members: &[Member]) -> bool {
+    members.iter().any(|member| same_urls(&member.peer_urls, urls))
+}
+
+pub(super) fn is_listed(member: &Member, list: &[(String, Vec<String>)]) -> bool {
+    list.iter().any(|(_, urls)| same_urls(&member.peer_urls, urls))
 }
 
 fn urls_of(members: &[Member]) -> Vec<String> {
@@ -61,7 +102,16 @@ impl Config {
     /// spelling if a lookup of at most 2 s confirms that.
     #[must_use]
     pub fn for_start(&self) -> Self {
-        self.with_listed_urls_by(Lookup::BRIEF).unwrap_or_else(|_| self.clone())
+        let mut config = self.with_listed_urls_by(Lookup::BRIEF).unwrap_or_else(|_| self.clone());
+
+        // Only the log tells which spelling the peers dial. The transport checks the certificate against that.
+        if config.advertise_peer != self.advertise_peer
+            && self.may_have_data()
+            && let Some(certificates) = &mut config.peer_certificates
+        {
+            certificates.set_dialled_at(Vec::new());
+        }
+        config
     }
 
     fn with_listed_urls_by(&self, lookup: Lookup) -> Result<Self, ConfigError> {
@@ -78,8 +128,14 @@ impl Config {
 
         let all: Vec<_> = list.iter().flat_map(|(_, urls)| urls.clone()).collect();
         let addresses = lookup.addresses(advertised, &all);
+        let own = match self.peer_origin {
+            Origin::Wildcard(Some(_)) => {
+                "the URL that is derived from this machine's default route"
+            }
+            _ => "--initial-advertise-peer-urls",
+        };
         let difference = format!(
-            "--initial-cluster has {name}={} but --initial-advertise-peer-urls is {}",
+            "--initial-cluster has {name}={} but {own} is {}",
             listed.join(","),
             advertised.join(",")
         );
@@ -100,8 +156,9 @@ impl Config {
             return Err(ConfigError::new(ErrorKind::Io, error)
                 .help("spell the two alike, or start again when the name resolves"));
         }
-        Err(invalid(difference)
-            .help("make the two agree: they are how the other members reach this one"))
+        let resolved = addresses.in_words(listed.iter().chain(advertised));
+        Err(invalid(difference + &resolved)
+            .help("make the list and --initial-advertise-peer-urls agree: the other members dial that URL"))
     }
 
     /// The configuration of the member `id`, once its log has shown the `members`. It has the recorded peer URLs if its
@@ -133,14 +190,17 @@ impl Config {
         }
 
         // The list's spelling must not hide that the flag has the URL of another member (M8).
-        if members.iter().any(|member| same_urls(&member.peer_urls, given)) {
+        if is_recorded(given, members) {
             return self.spelled_as(given);
         }
 
         let entry = [(self.name.clone(), given.to_vec())];
-        let is_recorded =
-            respell_by(lookup, &entry, members).iter().any(|(_, urls)| same_urls(urls, recorded));
-        if is_recorded { self.spelled_as(recorded) } else { self.clone() }
+        let spelled = respell_by(lookup, &entry, members).list;
+        if spelled.iter().any(|(_, urls)| same_urls(urls, recorded)) {
+            self.spelled_as(recorded)
+        } else {
+            self.clone()
+        }
     }
 
     /// This configuration with `urls`, which are another spelling of its peer URLs.
@@ -153,17 +213,6 @@ impl Config {
             certificates.set_dialled_at(hosts([], &secure(urls)));
         }
         config
-    }
-
-    /// The peer URLs of the other listed members, also in the spellings of a cluster's `members`. Blocks for at most
-    /// 2 s.
-    pub fn invited_peer_urls(&self, members: &[Member]) -> Vec<String> {
-        let initial_cluster = respell(&self.initial_cluster, members);
-        let mut urls = Self { initial_cluster, ..self.clone() }.other_peer_urls();
-        urls.extend(self.other_peer_urls());
-        urls.sort_unstable();
-        urls.dedup();
-        urls
     }
 }
 
@@ -182,11 +231,11 @@ mod tests {
 
     const ZONE: Lookup = Lookup { resolve: zone, bound: Duration::from_secs(60) };
 
-    fn zone(host_port: &str) -> Vec<IpAddr> {
-        let hosts: &[u8] = match host_port.split(':').next() {
-            Some("a" | "a.test") => &[1],
-            Some("b") => &[2],
-            Some("both") => &[2, 1],
+    fn zone(name: &str) -> Vec<IpAddr> {
+        let hosts: &[u8] = match name {
+            "a" | "a.test" => &[1],
+            "b" => &[2],
+            "both" => &[2, 1],
             _ => &[],
         };
         hosts.iter().map(|host| IpAddr::from([10, 0, 0, *host])).collect()
@@ -225,7 +274,7 @@ mod tests {
     #[test]
     fn a_founder_has_to_be_the_only_one_at_its_address() {
         for (list, kind, text) in [
-            ("a=http://b:7", ErrorKind::Invalid, "is http://10.0.0.1:7"),
+            ("a=http://b:7", ErrorKind::Invalid, "is http://10.0.0.1:7; b resolves to 10.0.0.2"),
             ("a=http://a:8", ErrorKind::Invalid, "is http://10.0.0.1:7"),
             ("a=https://a:7", ErrorKind::Invalid, "is http://10.0.0.1:7"),
             ("a=http://a:7,a=http://b:7", ErrorKind::Invalid, "is http://10.0.0.1:7"),
@@ -235,6 +284,30 @@ mod tests {
             let error =
                 config("http://10.0.0.1:7", list).with_listed_urls_by(ZONE).expect_err(list);
             assert!(error.kind == kind && error.message.contains(text), "{list}: {error:?}");
+        }
+    }
+
+    #[test]
+    fn an_address_with_a_zone_is_compared_by_its_interface_and_is_no_name() {
+        let mut cases = vec![
+            ("[fe80::5%253]", "[fe80::5]", None),
+            ("[fe80::5]", "[fe80::5%25absent0]", None),
+            ("[fe80::5%253]", "[fe80::5%03]", None),
+            ("[fe80::5%253]", "[fe80::5%4]", Some(ErrorKind::Invalid)),
+            ("[fe80::5%25absent0]", "[fe80::5%25absent1]", Some(ErrorKind::Invalid)),
+            ("[fe80::5%25absent0]", "[fe80::6%25absent0]", Some(ErrorKind::Invalid)),
+            ("[fe80::5%25absent0]", "a", Some(ErrorKind::Invalid)),
+        ];
+        if cfg!(target_os = "linux") {
+            cases.push(("[fe80::5%25lo]", "[fe80::5%1]", None));
+        }
+
+        for (advertised, listed, refusal) in cases {
+            let listed = format!("http://{listed}:7");
+            let config = config(&format!("http://{advertised}:7"), &format!("a={listed}"));
+            let taken = config.with_listed_urls_by(ZONE).map(|config| config.advertise_peer);
+            let expected = refusal.map_or(Ok(vec![listed.clone()]), Err);
+            assert_eq!(taken.map_err(|error| error.kind), expected, "{advertised} and {listed}");
         }
     }
 
@@ -251,7 +324,26 @@ mod tests {
         ] {
             let expected = parse_initial_cluster(expected.unwrap_or(list)).expect("a list");
             let list = parse_initial_cluster(list).expect("a list");
-            assert_eq!(respell_by(ZONE, &list, &recorded), expected);
+            assert_eq!(respell_by(ZONE, &list, &recorded).list, expected);
+        }
+    }
+
+    #[test]
+    fn an_entry_is_unresolved_only_if_a_failed_lookup_could_have_shown_it_to_be_a_member() {
+        for (list, recorded, failed) in [
+            ("a=http://10.0.0.1:7", "http://late:7", Some("http://late:7")),
+            ("a=http://late:7", "http://10.0.0.1:7", Some("http://late:7")),
+            ("a=http://10.0.0.3:7", "http://b:7,http://late:7", Some("http://late:7")),
+            ("a=http://10.0.0.1:7", "http://a:7,http://late:7", None),
+            ("a=http://late:7", "http://late:7,http://b:7", None),
+            ("a=http://late:7", "http://10.0.0.1:8", None),
+            ("a=http://late:7,b=http://10.0.0.2:7", "http://b:7", None),
+            ("a=http://10.0.0.1:7,c=http://late:7", "http://late:7,http://b:7", None),
+        ] {
+            let entries = parse_initial_cluster(list).expect("a list");
+            let unresolved = respell_by(ZONE, &entries, &members(recorded)).unresolved;
+            let own = unresolved.iter().find(|(name, _)| name == "a");
+            assert_eq!(own.map(|(_, url)| url.as_str()), failed, "M26: {list} in {recorded}");
         }
     }
 
@@ -267,7 +359,7 @@ mod tests {
         let config = config("http://a:7", "a=http://a:7,b=http://b:7,new=http://c:7");
         let recorded = members("http://a:7,http://b:7");
         config.with_listed_urls_by(lookup).expect("listed");
-        let list = respell_by(lookup, &config.initial_cluster, &recorded);
+        let list = respell_by(lookup, &config.initial_cluster, &recorded).list;
         assert_eq!(list, config.initial_cluster);
         let running = config.with_recorded_urls_by(lookup, &config.advertise_peer, 1, &recorded);
         assert_eq!(running.advertise_peer, ["http://a:7"]);

@@ -37,10 +37,14 @@ fn defaults_are_etcds() {
 }
 
 #[test]
-fn a_star_allows_all_names() {
-    assert_eq!(allow_list("db.example, 127.0.0.1,::1"), ["db.example", "127.0.0.1", "::1"]);
-    assert_eq!(allow_list("db.example,*"), Vec::<String>::new());
-    assert_eq!(allow_list(""), Vec::<String>::new());
+fn an_empty_list_allows_all_host_names_and_no_origin() {
+    let lists = |line| config(line).map(|it| (it.host_whitelist, it.cors_origins)).expect("valid");
+    assert_eq!(lists(""), (vec!["*".to_owned()], Vec::new()), "S10");
+    assert_eq!(lists("--cors= --host-whitelist="), lists(""));
+
+    let (hosts, origins) = lists("--host-whitelist db,::1 --cors https://a.example/,*");
+    assert_eq!(hosts, ["db", "::1"]);
+    assert_eq!(origins, ["https://a.example", "*"]);
 }
 
 #[test]
@@ -186,8 +190,25 @@ fn listeners_are_refused_only_if_they_cannot_both_be_opened() {
 #[test]
 fn forcing_keeps_the_tail_unless_told_otherwise() {
     let force = config("--force-new-cluster").expect("valid").force_new.expect("set");
-    assert_eq!(force, ForceNew { tail: TailChoice::Keep, keep_cluster_id: false, dry_run: false });
-    let line = "--force-new-cluster --uncommitted-tail=discard --keep-cluster-id --dry-run";
+    assert_eq!(
+        force,
+        ForceNew {
+            tail: TailChoice::Keep,
+            keep_cluster_id: false,
+            bump_revision: 1_000_000_000,
+            dry_run: false
+        }
+    );
+
+    let line = "--force-new-cluster --uncommitted-tail=discard --keep-cluster-id --bump-revision=0 --dry-run";
     let force = config(line).expect("valid").force_new.expect("set");
-    assert_eq!(force, ForceNew { tail: TailChoice::Discard, keep_cluster_id: true, dry_run: true });
+    assert_eq!(
+        force,
+        ForceNew {
+            tail: TailChoice::Discard,
+            keep_cluster_id: true,
+            bump_revision: 0,
+            dry_run: true
+        }
+    );
 }

@@ -1,11 +1,12 @@
 //! URLs in flags.
 
 use std::{
-    net::{SocketAddr, ToSocketAddrs},
+    io,
+    net::{IpAddr, SocketAddr, ToSocketAddrs},
     path::PathBuf,
 };
 
-use oarlock_membership::check_peer_url;
+use oarlock_membership::{UrlParts, check_peer_url};
 use oarlock_transport::check_peer_urls;
 
 use super::Certificates;
@@ -32,6 +33,11 @@ pub enum ListenAddress {
 }
 
 impl ListenUrl {
+    /// Whether it reaches beyond loopback.
+    pub fn is_public(&self) -> bool {
+        self.tcp().is_some_and(|address| !address.ip().to_canonical().is_loopback())
+    }
+
     /// The address, unless it is a Unix socket.
     pub const fn tcp(&self) -> Option<SocketAddr> {
         match self.address {
@@ -121,20 +127,37 @@ fn resolve(flag: &str, url: String) -> Result<ListenUrl, ConfigError> {
         return Ok(ListenUrl { address, is_secure: url.starts_with("unixs"), url });
     }
 
-    let (is_secure, host_port) = split(&url);
-    let localhost = host_port.starts_with("localhost:");
-    if !localhost && host_port.parse::<SocketAddr>().is_err() {
+    let parts = UrlParts::of(&url);
+    let parts = parts.filter(|parts| parts.address().is_some() || parts.host() == "localhost");
+    let Some((parts, port)) = parts.and_then(|parts| Some((parts, parts.port()?))) else {
         return Err(invalid(format!(
             "{flag}: expected an IP address or localhost in the URL to bind to, not {url}"
         )));
-    }
+    };
 
-    let addresses =
-        host_port.to_socket_addrs().map_err(|error| invalid(format!("{flag}: {url}: {error}")))?;
-    // For localhost, prefers the IPv4 address, because people and scripts use "http://127.0.0.1".
-    let address = addresses.min_by_key(SocketAddr::is_ipv6);
-    let address = address.ok_or_else(|| invalid(format!("{flag}: {url} has no address")))?;
-    Ok(ListenUrl { address: ListenAddress::Tcp(address), is_secure, url })
+    let mut address = match (parts.address(), parts.zone()) {
+        (Some(address), Some(zone)) => in_zone(address, zone).ok_or_else(|| {
+            invalid(format!(
+                "{flag}: {url}: this machine has no interface {zone:?} for that address"
+            ))
+            .help("name the interface of a link-local address, as `ip -6 address` shows it")
+        })?,
+        (Some(address), None) => SocketAddr::new(address, 0),
+        (None, _) => localhost().map_err(|error| invalid(format!("{flag}: {url}: {error}")))?,
+    };
+    address.set_port(port);
+    Ok(ListenUrl { address: ListenAddress::Tcp(address), is_secure: parts.is_secure(), url })
+}
+
+/// Prefers the IPv4 address, because people and scripts use "http://127.0.0.1".
+fn localhost() -> io::Result<SocketAddr> {
+    let addresses = ("localhost", 0).to_socket_addrs()?;
+    addresses.min_by_key(SocketAddr::is_ipv6).ok_or(io::Error::other("the name has no address"))
+}
+
+/// `address` with the number of the interface `zone`, if this machine has it. No name server is asked.
+pub(super) fn in_zone(address: IpAddr, zone: &str) -> Option<SocketAddr> {
+    (format!("{address}%{zone}"), 0).to_socket_addrs().ok()?.next()
 }
 
 /// Refuses `https` without certificates, which come from these flags.
@@ -153,7 +176,7 @@ pub(super) fn check_tls(
 
 /// The URLs that begin with `https`.
 pub(super) fn secure(urls: &[String]) -> Vec<String> {
-    urls.iter().filter(|url| split(url).0).cloned().collect()
+    urls.iter().filter(|url| is_secure(url)).cloned().collect()
 }
 
 /// The hosts in these URLs, each once.
@@ -165,9 +188,8 @@ pub(super) fn hosts<'a>(
     let listen = listen.into_iter().map(|listen| &listen.url);
     for url in listen.chain(advertised) {
         // Clients of a Unix socket check the certificate against this name, unless they are told another.
-        let (_, host_port) = split(if socket_file(url).is_some() { "localhost" } else { url });
-        let (host, _) = host_port.rsplit_once(':').unwrap_or((host_port, ""));
-        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+        let parts = UrlParts::of(url).filter(|_| socket_file(url).is_none());
+        let host = parts.map_or("localhost", |parts| parts.host()).to_owned();
         if !hosts.contains(&host) {
             hosts.push(host);
         }
@@ -175,10 +197,45 @@ pub(super) fn hosts<'a>(
     hosts
 }
 
-/// Whether a checked URL begins with `https`, and what follows the scheme.
-pub(super) fn split(url: &str) -> (bool, &str) {
-    match url.split_once("://") {
-        Some((scheme, rest)) => (scheme == "https", rest),
-        None => (false, url),
+/// Whether a URL begins with `https`.
+pub(super) fn is_secure(url: &str) -> bool {
+    UrlParts::of(url).is_some_and(|parts| parts.is_secure())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn interface(zone: &str) -> Result<u32, ConfigError> {
+        let listeners = listen("--flag", &format!("http://[fe80::5{zone}]:7"), Side::Members)?;
+        match listeners[0].tcp() {
+            Some(SocketAddr::V6(address)) if address.port() == 7 => Ok(address.scope_id()),
+            other => panic!("{zone}: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_listener_has_the_zone_that_the_transport_dials() {
+        for (zone, expected) in [("", 0), ("%3", 3), ("%253", 3), ("%25", 25), ("%25253", 253)] {
+            assert_eq!(interface(zone).expect(zone), expected, "{zone}");
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_listener_may_name_its_interface() {
+        for zone in ["%lo", "%25lo"] {
+            assert_eq!(interface(zone).expect(zone), 1, "{zone}");
+        }
+
+        let error = interface("%25absent0").expect_err("no such interface");
+        assert!(error.message.contains("no interface \"absent0\""), "{error:?}");
+    }
+
+    #[test]
+    fn certificates_name_hosts_without_their_zones() {
+        let urls =
+            ["https://[fe80::5%25eth0]:7", "https://[fe80::5%3]:0", "https://a:7", "unixs://s:1"];
+        assert_eq!(hosts([], &urls.map(String::from)), ["fe80::5", "a", "localhost"]);
     }
 }

@@ -152,6 +152,7 @@ mod tests {
             public_key: public_key.map(PathBuf::from),
             ttl: Duration::from_secs(seconds),
         };
+
         for (line, expected) in [
             ("", simple(300)),
             ("--auth-token= --auth-token-ttl=0", simple(300)),

@@ -1,8 +1,10 @@
 //! Settings that are allowed, and may not be what the operator wants.
 
-use std::net::{Ipv4Addr, SocketAddrV6};
+use std::net::Ipv4Addr;
 
-use super::{Config, ListenUrl, urls::split};
+use oarlock_membership::UrlParts;
+
+use super::{Config, ListenUrl};
 
 /// The warnings about combinations of flags, which are logged at the start.
 pub(super) fn warnings(config: &Config) -> Vec<String> {
@@ -26,7 +28,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     warnings.extend(lacks_ipv6("--listen-client-urls", &for_clients, &config.advertise_client));
 
     let ours = [&config.listen_peer[..], &for_clients].concat();
-    let open = ours.iter().filter(|url| !url.is_secure && is_public(url));
+    let open = ours.iter().filter(|url| !url.is_secure && url.is_public());
     let open: Vec<_> = open.map(|url| url.url.as_str()).collect();
     if !open.is_empty() {
         warnings.push(format!(
@@ -48,10 +50,6 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         ));
     }
     warnings
-}
-
-fn is_public(url: &ListenUrl) -> bool {
-    url.tcp().is_some_and(|address| !address.ip().is_loopback())
 }
 
 fn unused(urls: &str, cert: &str) -> String {
@@ -76,8 +74,8 @@ fn lacks_ipv6(flag: &str, listen: &[ListenUrl], advertised: &[String]) -> Option
 
 /// Whether the host of `url` is an IPv6 address that stands for no IPv4 one.
 fn is_ipv6(url: &str) -> bool {
-    let (_, host_port) = split(url);
-    host_port.parse::<SocketAddrV6>().is_ok_and(|address| address.ip().to_ipv4_mapped().is_none())
+    let address = UrlParts::of(url).and_then(|parts| parts.address());
+    address.is_some_and(|address| address.to_canonical().is_ipv6())
 }
 
 #[cfg(test)]
@@ -94,6 +92,7 @@ mod tests {
             for (listen, advertised, warns) in [
                 ("http://0.0.0.0:1", "http://[::1]:1", true),
                 ("http://0.0.0.0:1", "http://127.0.0.1:1,http://[fd00::1]:2", true),
+                ("http://0.0.0.0:1", "http://[fe80::5%25eth0]:1", true),
                 ("http://0.0.0.0:1", "http://localhost:1", false),
                 ("http://0.0.0.0:1", "http://[::ffff:127.0.0.1]:1", false),
                 ("http://0.0.0.0:1,http://[::1]:1", "http://[::1]:1", false),

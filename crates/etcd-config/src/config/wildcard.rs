@@ -2,9 +2,12 @@
 //!
 //! Source: `UpdateDefaultClusterFromName` in etcd's `server/embed/config.go`.
 
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::{
+    io::ErrorKind,
+    net::{IpAddr, Ipv4Addr, UdpSocket},
+};
 
-use oarlock_membership::Member;
+use oarlock_membership::{Member, UrlParts, member_id};
 
 use super::{Config, ListenUrl};
 
@@ -75,13 +78,19 @@ fn source_towards(destination: [u8; 4]) -> Option<Ipv4Addr> {
     }
 }
 
+fn is_of_this_machine(address: IpAddr) -> bool {
+    !UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+}
+
 impl Config {
     /// The peer URLs of the flag, also if a derived one has replaced them.
     pub fn given_peer_urls(&self) -> Vec<String> {
-        match self.peer_origin {
-            Origin::Flag => self.advertise_peer.clone(),
-            Origin::Wildcard(_) => vec![DEFAULT_PEER_URL.to_owned()],
-        }
+        self.default_peer_urls().unwrap_or_else(|| self.advertise_peer.clone())
+    }
+
+    /// The default peer URLs, if a derived one replaces them whenever the machine has a default route.
+    pub fn default_peer_urls(&self) -> Option<Vec<String>> {
+        (self.peer_origin != Origin::Flag).then(|| vec![DEFAULT_PEER_URL.to_owned()])
     }
 
     /// Logs what has become of the default advertised URLs.
@@ -104,8 +113,8 @@ impl Config {
             if origin == Origin::Wildcard(None) {
                 log::warn!(
                     target: "oarlock_server::urls",
-                    "{flag} stays {urls} beside a listener on 0.0.0.0, because this machine has no default route for \
-                     IPv4: if other machines are to connect, give that flag an address that they reach"
+                    "{flag} stays {urls} beside a listener on 0.0.0.0, because no default route for IPv4 was \
+                     found: if other machines are to connect, give that flag an address that they reach"
                 );
             } else if origin.derived(listen).as_ref() == Some(advertised) {
                 log::info!(
@@ -116,12 +125,26 @@ impl Config {
         }
     }
 
-    /// The warning for a member that listens for other machines, while its cluster has recorded it as `own` with
-    /// `localhost`.
-    pub fn localhost_warning(&self, own: &Member) -> Option<String> {
+    /// The warning for a member that listens for other machines, while its cluster has recorded it as `own` with a
+    /// URL that they cannot dial.
+    pub fn undialable_warning(&self, own: &Member) -> Option<String> {
+        self.undialable_warning_by(own, is_of_this_machine)
+    }
+
+    fn undialable_warning_by(&self, own: &Member, is_local: fn(IpAddr) -> bool) -> Option<String> {
         let Origin::Wildcard(address) = self.peer_origin else { return None };
         let (listener, port) = wildcard(&self.listen_peer)?;
-        if !own.peer_urls.iter().all(|url| url.contains("://localhost:")) {
+
+        // After `member update`, a proxy or a translation of addresses may lead here.
+        let is_derived = member_id(&own.peer_urls, &self.token, None) == own.id;
+        let needs_tls = self.listen_peer.iter().all(|listen| listen.is_secure);
+        let is_undialable = |url: &String| {
+            let Some(parts) = UrlParts::of(url) else { return false };
+            let has_moved = parts.address().is_some_and(|recorded| !is_local(recorded));
+            let lacks_tls = needs_tls && !parts.is_secure();
+            parts.host() == "localhost" || (is_derived && (has_moved || lacks_tls))
+        };
+        if !own.peer_urls.iter().all(is_undialable) {
             return None;
         }
 
@@ -217,10 +240,36 @@ mod tests {
     fn a_founder_that_other_machines_can_reach_has_the_usual_delay() {
         assert_eq!(routed("").founding_delay, Some(Duration::ZERO));
         assert_eq!(routed(WIDE).founding_delay, None, "M9: another machine may have joined");
+        for urls in
+            ["http://10.0.0.1:2380", "http://[::]:2380", "http://127.0.0.1:1,http://10.0.0.1:1"]
+        {
+            let listening = routed(&format!("--listen-peer-urls {urls}"));
+            assert_eq!(listening.founding_delay, None, "M9: another machine reaches {urls}");
+        }
 
         let unrouted = config(WIDE, || None);
         assert_eq!(unrouted.advertise_peer, [DEFAULT_PEER_URL]);
         assert_eq!(unrouted.founding_delay, None, "M9: the route may only be late");
+    }
+
+    #[test]
+    fn a_derived_url_is_warned_of_if_the_machine_has_moved_or_demands_tls() {
+        const TLS: &str = "--listen-peer-urls https://0.0.0.0:7 --peer-auto-tls";
+        for (line, bootstrapped, recorded, advice) in [
+            (WIDE, "http://10.0.0.1:7", "http://10.0.0.1:7", None),
+            (WIDE, "http://10.0.0.9:7", "http://10.0.0.9:7", Some("=http://10.0.0.1:7`")),
+            (WIDE, "http://10.0.0.1:7", "http://192.0.2.1:7", None),
+            (TLS, "http://10.0.0.1:7", "http://10.0.0.1:7", Some("=https://10.0.0.1:7`")),
+            (TLS, "http://10.0.0.1:7", "https://10.0.0.1:7", None),
+        ] {
+            let config = routed(line);
+            let own =
+                Member::new(member_id(&[bootstrapped.into()], &config.token, None), [recorded]);
+            let warning = config.undialable_warning_by(&own, |it| it == Ipv4Addr::new(10, 0, 0, 1));
+
+            assert_eq!(warning.is_some(), advice.is_some(), "{recorded} with {line}");
+            assert!(warning.unwrap_or_default().contains(advice.unwrap_or_default()), "{recorded}");
+        }
     }
 
     #[test]
@@ -232,10 +281,10 @@ mod tests {
             assert_eq!(running.advertise_peer, [recorded]);
             assert_eq!(running.claimed_peer, [""; 0]);
 
-            let warning = running.localhost_warning(&own).unwrap_or_default();
+            let warning = running.undialable_warning(&own).unwrap_or_default();
             let advice = "`etcdctl member update ab --peer-urls=http://10.0.0.1:7`";
             assert_eq!(warning.contains(advice), is_warned, "{warning}");
-            assert_eq!(routed("").localhost_warning(&own), None, "it listens on loopback");
+            assert_eq!(routed("").undialable_warning(&own), None, "it listens on loopback");
         }
     }
 }

@@ -199,6 +199,7 @@ fn is_16_hex_digits(text: &str) -> bool {
 
 fn unusable(path: &Path, error: &io::Error) -> ConfigError {
     ConfigError::new(ErrorKind::Io, format_args!("cannot use {}: {error}", path.display()))
+        .caused_by(error)
         .at(path)
         .help(crate::file_advice(
             error,

@@ -80,7 +80,7 @@ struct Snapshot {
 pub(super) fn read(segment: &Path) -> io::Result<Option<(u64, Cluster)>> {
     let mut file = File::open(segment)?;
     let mut records = Records { rest: next_piece(&mut file)?, crc: CRC_32C.digest() };
-    let Some(founded) = founders(&mut records) else { return Ok(None) };
+    let Some(bootstrapped) = founders(&mut records) else { return Ok(None) };
 
     // etcd allocates the whole segment in advance.
     let zeros = vec![0; PIECE_BYTES as usize];
@@ -88,7 +88,7 @@ pub(super) fn read(segment: &Path) -> io::Result<Option<(u64, Cluster)>> {
     while zeros.starts_with(&rest) {
         rest = next_piece(&mut file)?;
         if rest.is_empty() {
-            return Ok(Some(founded));
+            return Ok(Some(bootstrapped));
         }
     }
     Ok(None)
@@ -119,7 +119,7 @@ fn founders(records: &mut Records) -> Option<(u64, Cluster)> {
         record = records.next()?;
     }
 
-    // An etcd that founds a cluster writes the same entries, but no snapshot of them.
+    // An etcd that bootstraps a cluster writes the same entries, but no snapshot of them.
     let Snapshot { index, term } = records.next_as(SNAPSHOT)?;
     let is_complete = (record.kind, index, term) == (HARD_STATE, cluster.members().len() as u64, 1);
     (is_complete && cluster.member(member_id).is_some()).then_some((member_id, cluster))

@@ -1,29 +1,48 @@
 //! Builds the logger that the flags ask for. The program installs it.
 
 use std::{
+    env,
     fs::OpenOptions,
-    io::{self, Write},
+    io::{self, IsTerminal, Write},
+    sync::OnceLock,
 };
 
-use env_logger::Target;
+use env_logger::{Target, WriteStyle};
 use jiff::Timestamp;
 use log::{LevelFilter, Log, Metadata, Record};
 
 use crate::{
     cli::{Cli, ServeFlags, logs::Format},
-    error::{ConfigError, invalid},
+    error::{ConfigError, ErrorKind, invalid},
 };
 
 mod journal;
 use journal::Journal;
 
+mod output;
+use output::Output;
+
 mod zap;
+
+/// The standard error of a member. A subcommand writes there directly.
+static STDERR: OnceLock<Output> = OnceLock::new();
+
+/// Prints a text for the operator to stderr that is no log line. A closed stderr is no error, and in a member a blocked
+/// one does not block the caller.
+pub fn print_stderr(words: &str) {
+    match STDERR.get() {
+        Some(output) => output.print(words.as_bytes()),
+        None => drop(io::stderr().write_all(words.as_bytes())),
+    }
+}
 
 /// Writes the lines that `--log-level` selects, in the `--log-format`, to the `--log-outputs`.
 #[derive(Debug)]
 pub struct Logger {
     /// One for each stream or file.
     outputs: Vec<env_logger::Logger>,
+    /// The queues behind those, and behind `stderr`.
+    queues: Vec<Output>,
     journal: Option<Journal>,
     /// Filters all lines, and takes those that the journal does not.
     stderr: env_logger::Logger,
@@ -54,35 +73,54 @@ impl Logger {
         }
 
         let format = flags.log.format();
+        let queued = |queue: &Output, is_terminal| {
+            let mut builder = builder(flags, format, is_terminal);
+            builder.target(Target::Pipe(Box::new(queue.clone()))).build()
+        };
+        let stderr = start_queue("stderr", io::stderr())?;
+        let stderr = STDERR.get_or_init(|| stderr);
+
         let mut outputs = Vec::new();
+        let mut queues = vec![stderr.clone()];
         let mut journal = None;
         for &name in &names {
-            let target = match name {
-                "stderr" => Target::Stderr,
-                "stdout" => Target::Stdout,
+            let (queue, is_terminal) = match name {
+                "stderr" => {
+                    outputs.push(queued(stderr, io::stderr().is_terminal()));
+                    continue;
+                }
                 "systemd/journal" => {
                     let opened = Journal::new(journal::SOCKET);
                     journal = Some(opened.map_err(|error| cannot_open(name, &error))?);
                     continue;
                 }
+                "stdout" => (start_queue(name, io::stdout())?, io::stdout().is_terminal()),
                 path => {
                     let file = OpenOptions::new().create(true).append(true).open(path);
-                    Target::Pipe(Box::new(file.map_err(|error| cannot_open(name, &error))?))
+                    (start_queue(name, file.map_err(|error| cannot_open(name, &error))?)?, false)
                 }
             };
-            outputs.push(output(flags, format, target));
+            outputs.push(queued(&queue, is_terminal));
+            queues.push(queue);
         }
 
-        let stderr = output(flags, format, Target::Stderr);
+        let stderr = queued(stderr, io::stderr().is_terminal());
         let is_plain = format == Format::Text && names == ["stderr"];
-        Ok(Self { outputs, journal, stderr, format, is_plain })
+        Ok(Self { outputs, queues, journal, stderr, format, is_plain })
     }
 
     fn plain(flags: &ServeFlags) -> Self {
         let format = Format::Text;
-        let outputs = vec![output(flags, format, Target::Stderr)];
-        let stderr = output(flags, format, Target::Stderr);
-        Self { outputs, journal: None, stderr, format, is_plain: true }
+        let direct = || builder(flags, format, io::stderr().is_terminal()).build();
+        let outputs = vec![direct()];
+        Self {
+            outputs,
+            queues: Vec::new(),
+            journal: None,
+            stderr: direct(),
+            format,
+            is_plain: true,
+        }
     }
 
     /// The most detailed level of which a line may be written, for [`log::set_max_level`].
@@ -114,9 +152,28 @@ impl Log for Logger {
                 self.stderr.log(record);
             }
         }
+
+        if self.stderr.matches(record) {
+            self.queues.iter().for_each(Output::wait);
+        }
     }
 
-    fn flush(&self) {}
+    /// Waits at most a second for each output.
+    fn flush(&self) {
+        for queue in &self.queues {
+            queue.drain();
+        }
+    }
+}
+
+fn start_queue(name: &str, sink: impl Write + Send + 'static) -> Result<Output, ConfigError> {
+    let name = name.to_owned();
+    let report = move |count| {
+        log::error!(target: "oarlock_server::logs", "{count} log lines were dropped, because {name} was blocked");
+    };
+    Output::spawn(sink, report).map_err(|error| {
+        ConfigError::new(ErrorKind::Io, format_args!("cannot start a thread for the log: {error}"))
+    })
 }
 
 fn cannot_open(output: &str, error: &io::Error) -> ConfigError {
@@ -163,8 +220,11 @@ fn line(format: Format, record: &Record<'_>) -> String {
 }
 
 /// `--log-level` overrides `RUST_LOG`, which overrides the default of the flag.
-fn output(flags: &ServeFlags, format: Format, target: Target) -> env_logger::Logger {
+fn builder(flags: &ServeFlags, format: Format, is_terminal: bool) -> env_logger::Builder {
     let mut builder = log_filters(&flags.log_level);
+    if is_terminal && env::var_os("NO_COLOR").is_none() {
+        builder.write_style(WriteStyle::Always); // a queue hides the terminal from env_logger
+    }
     if !flags.is_given("log-level") {
         builder.parse_default_env();
     }
@@ -172,7 +232,7 @@ fn output(flags: &ServeFlags, format: Format, target: Target) -> env_logger::Log
         Format::Text => builder.format_timestamp_millis(),
         _ => builder.format(move |out, record| writeln!(out, "{}", line(format, record))),
     };
-    builder.target(target).build()
+    builder
 }
 
 /// What is logged at this `--log-level`.

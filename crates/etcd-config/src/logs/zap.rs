@@ -99,11 +99,13 @@ mod tests {
             ("level", "1.\"".into()),
             ("ok", true.into()),
         ];
+
         let mut record = Record::builder();
         record.level(Level::Warn).target("t").file(Some("crates/a/src/b/c.rs")).line(Some(3));
         let record = record.key_values(&values).args(format_args!("a \"b\"\n\tc")).build();
         let fields = r#""term":7,"id":"18446744073709551615","level_":"1.\"","ok":true"#;
         let time = "1970-01-01T00:00:00.000000Z";
+
         assert_eq!(
             json(&record, Timestamp::UNIX_EPOCH),
             format!(

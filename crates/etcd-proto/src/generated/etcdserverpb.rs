@@ -234,6 +234,15 @@ pub struct StatusResponse {
     /// Whether the member is a learner.
     #[prost(bool, tag = "10")]
     pub is_learner: bool,
+    /// The version of etcd whose files the backups have. This field and the next two are from etcd 3.6.
+    #[prost(string, tag = "11")]
+    pub storage_version: ::prost::alloc::string::String,
+    /// The limit for `dbSize` in bytes; -1 if there is none.
+    #[prost(int64, tag = "12")]
+    pub db_size_quota: i64,
+    /// Whether the cluster prepares a downgrade by etcd's procedure.
+    #[prost(message, optional, tag = "13")]
+    pub downgrade_info: ::core::option::Option<DowngradeInfo>,
 }
 /// The state of a downgrade.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -441,49 +450,6 @@ pub struct LeaseLeasesResponse {
     #[prost(message, repeated, tag = "2")]
     pub leases: ::prost::alloc::vec::Vec<LeaseStatus>,
 }
-/// The status of the member.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FullStatusResponse {
-    /// The header.
-    #[prost(message, optional, tag = "1")]
-    pub header: ::core::option::Option<::oarlock_kv::pb::ResponseHeader>,
-    /// The version of the API that the server speaks.
-    #[prost(string, tag = "2")]
-    pub version: ::prost::alloc::string::String,
-    /// The size of log and key-value state in bytes.
-    #[prost(int64, tag = "3")]
-    pub db_size: i64,
-    /// The id of the leader; 0 if there is none.
-    #[prost(uint64, tag = "4")]
-    pub leader: u64,
-    /// The highest index known to be committed.
-    #[prost(uint64, tag = "5")]
-    pub raft_index: u64,
-    /// The current term.
-    #[prost(uint64, tag = "6")]
-    pub raft_term: u64,
-    /// The highest applied index.
-    #[prost(uint64, tag = "7")]
-    pub raft_applied_index: u64,
-    /// Descriptions of problems.
-    #[prost(string, repeated, tag = "8")]
-    pub errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The size of the key-value state in bytes.
-    #[prost(int64, tag = "9")]
-    pub db_size_in_use: i64,
-    /// Whether the member is a learner.
-    #[prost(bool, tag = "10")]
-    pub is_learner: bool,
-    /// The version of etcd whose files the backups have. This field and the next two are from etcd 3.6.
-    #[prost(string, tag = "11")]
-    pub storage_version: ::prost::alloc::string::String,
-    /// The limit for `dbSize` in bytes; -1 if there is none.
-    #[prost(int64, tag = "12")]
-    pub db_size_quota: i64,
-    /// Whether the cluster prepares a downgrade by etcd's procedure.
-    #[prost(message, optional, tag = "13")]
-    pub downgrade_info: ::core::option::Option<DowngradeInfo>,
-}
 /// Generated client implementations.
 pub mod kv_client {
     #![allow(
@@ -598,6 +564,31 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "Range"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reads a range of keys in many messages. From etcd 3.7.
+        pub async fn range_stream(
+            &mut self,
+            request: impl tonic::IntoRequest<::oarlock_kv::pb::RangeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::RangeStreamResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/etcdserverpb.KV/RangeStream",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("etcdserverpb.KV", "RangeStream"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Writes one key.
         pub async fn put(
             &mut self,
@@ -710,6 +701,16 @@ pub mod kv_server {
             request: tonic::Request<::oarlock_kv::pb::RangeRequest>,
         ) -> std::result::Result<
             tonic::Response<::oarlock_kv::pb::RangeResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Reads a range of keys in many messages. From etcd 3.7.
+        async fn range_stream(
+            &self,
+            request: tonic::Request<::oarlock_kv::pb::RangeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::RangeStreamResponse>>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -873,6 +874,53 @@ pub mod kv_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/etcdserverpb.KV/RangeStream" => {
+                    #[allow(non_camel_case_types)]
+                    struct RangeStreamSvc<T: Kv>(pub Arc<T>);
+                    impl<
+                        T: Kv,
+                    > tonic::server::ServerStreamingService<
+                        ::oarlock_kv::pb::RangeRequest,
+                    > for RangeStreamSvc<T> {
+                        type Response = super::RangeStreamResponse;
+                        type ResponseStream = BoxStream<super::RangeStreamResponse>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<::oarlock_kv::pb::RangeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::range_stream(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RangeStreamSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -80,6 +80,7 @@ mod tests {
                 ));
             }
         }
+
         for (shared, alone) in pairs {
             assert_eq!((shared.0.entries, shared.1), (alone.0.entries, alone.1));
         }

@@ -82,7 +82,7 @@ impl Change {
             change.metadata = Some(Bytes::copy_from_slice(input.bytes()?));
         }
         if has(1) {
-            change.install = Some(mark(input)?);
+            change.install = Some(read_mark(input)?);
         }
         if has(2) {
             let first = input.number()?;
@@ -99,7 +99,7 @@ impl Change {
             change.hard_state = Some(convert::hard_state(term, vote, commit));
         }
         if has(4) {
-            change.compact = Some(mark(input)?);
+            change.compact = Some(read_mark(input)?);
         }
         if has(5) {
             change.release = Some(input.number()?);
@@ -122,7 +122,7 @@ fn put_mark(out: &mut Vec<u8>, mark: &SnapshotMark) {
     out.push(conf.auto_leave.into());
 }
 
-fn mark(input: &mut Input<'_>) -> Result<Box<SnapshotMark>, Malformed> {
+fn read_mark(input: &mut Input<'_>) -> Result<Box<SnapshotMark>, Malformed> {
     let index = input.number()?;
     let term = input.number()?;
 

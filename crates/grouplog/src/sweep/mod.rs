@@ -14,6 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use oarlock_logstore::log_scope::Scoped;
 use oarlock_wal::Error::{Corrupt, OutOfRange};
 
 use self::schedule::{Plan, Schedule};
@@ -155,6 +156,7 @@ impl Sweep {
                 ) => {
                     let group = slot.owner.group;
                     log::error!(
+                        logger: Scoped,
                         "entries {} to {} of group {group} are lost: {error}",
                         span.first,
                         span.end - 1

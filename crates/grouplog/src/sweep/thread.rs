@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use oarlock_logstore::log_scope::Scoped;
 use parking_lot::Mutex;
 
 use super::Sweeps;
@@ -43,7 +44,7 @@ fn run(shared: &Shared, sweeps: &Mutex<Sweeps>, stopping: &mpsc::Receiver<()>) {
         let began = Instant::now();
         let swept = sweeps.lock().slice(shared);
         if !has_failed && let Err(error) = &swept {
-            log::warn!("cannot sweep the log, whose files grow until that works again: {error:?}");
+            log::warn!(logger: Scoped, "cannot sweep the log, whose files grow until that works again: {error:?}");
         }
         has_failed = swept.is_err();
 

@@ -96,6 +96,7 @@ fn a_failing_disk_loses_nothing_that_was_acknowledged() {
         let found = contents(&log).expect("readable");
         assert!(work.history[work.acknowledged..].contains(&found), "G1: seed {seed}");
     }
+
     // Not every fault is reported: if recycling a segment fails, the log creates a new one.
     assert!(reported > seeds(40).end / 2, "only {reported} failures were reported");
 }

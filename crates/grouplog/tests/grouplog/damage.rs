@@ -116,10 +116,12 @@ fn an_older_corrupt_record_fails_only_its_own_reads_and_pins_no_segment() {
     };
     let log = options(&disk).open(DIR).expect("the record is not replayed");
     check(&log);
+
     churn(&log, || log.wal().first_index() > 20);
     check(&log);
     let log = options(&disk.reboot(Unsynced::Lost)).open(DIR).expect("it opens");
     check(&log);
+
     let mut repaired = log.open_group(1).expect("there");
     compact(&mut repaired)
         .and_then(|()| push(&mut repaired, 0))
@@ -144,6 +146,7 @@ fn corrupt_entries_stay_unreadable_after_a_full_disk_frees_their_segment() {
     let log = options(&disk).open(DIR).expect("it opens");
     let (reader, last) = (log.open_group(1).expect("there").reader(), log.wal().last_index());
     assert!(matches!(reader.entries(2, 3, 0), Err(LogError::Corrupt { .. })), "G4");
+
     while log.sweep().expect("G4: a lost record stops no sweep") {}
     assert!(log.wal().first_index() > last / 4, "G4: {:?}", log.stats());
     assert!(matches!(reader.entries(2, 3, 0), Err(LogError::Corrupt { .. })), "G4");

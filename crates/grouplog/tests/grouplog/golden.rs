@@ -96,6 +96,7 @@ fn a_version_1_log_opens_with_all_its_content() {
         };
         wal::Entry::new(index, 1, kind, words.flat_map(bytes).collect::<Vec<_>>())
     };
+
     let records: Vec<_> = lines.lines().map(record).collect();
     let disk = SimDisk::new();
     let wal = wal::Options::new().vfs(Arc::new(disk.clone())).segment_size(8 * SEGMENT);

@@ -61,6 +61,7 @@ fn a_stores_sync_covers_its_creation_its_batches_and_those_of_an_earlier_store()
     let mut store = log.create_group(1, 1).expect("new");
     store.sync().expect("no fault");
     assert_eq!(after_power_cut(), (1, 0));
+
     push(&mut store, 0).and_then(|()| store.sync()).expect("no fault");
     assert_eq!(after_power_cut(), (1, 1), "G1");
     push(&mut store, 0).expect("no fault");
@@ -81,10 +82,12 @@ fn a_removed_member_never_returns_also_after_sweeps() {
     push(&mut old, 0).expect("no fault");
     assert_matches!(log.open_group(1), Err(Error::InUse { group: 1 }));
     assert_matches!(log.create_group(1, 6), Err(Error::Exists { group: 1, member: 5 }));
+
     log.create_group(2, 1).expect("new");
     log.remove_group(1).and_then(|()| log.remove_group(1)).expect("no fault");
     push(&mut old, 0).expect_err("removed");
     old.sync().expect_err("nothing of a removed group is acknowledged");
+
     for _ in 0..2 {
         disk = disk.reboot(Unsynced::Lost);
         log = options(&disk).open(DIR).expect("it opens");

@@ -48,6 +48,10 @@ impl StateMachine for Counter {
         self.0 = io::read_to_string(content)?.parse()?;
         Ok(())
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 impl SnapshotView for Counter {
@@ -105,6 +109,7 @@ fn nodes_that_share_a_log_lose_no_write_when_all_machines_lose_power() -> Outcom
                 *count = answer;
             }
         }
+
         disks = disks.map(|disk| disk.reboot(Unsynced::Lost));
         for node in groups.iter().flatten() {
             drop(node.shutdown());

@@ -12,12 +12,14 @@ fn a_repair_does_not_treat_a_sweep_as_a_snapshot() {
     let log = create(&disk);
     let [mut idle, mut busy] = [1, 2].map(|group| log.create_group(group, 1).expect("new"));
     push(&mut idle, 0).expect("no fault");
+
     while log.stats().sweeps == 0 {
         push(&mut busy, 2000).and_then(|()| compact(&mut busy)).expect("no fault");
         sweep(&log);
     }
     log.close().expect("no fault");
     let options = |disk: &SimDisk| wal::Options::new().vfs(Arc::new(disk.clone()));
+
     let mut tried = 0;
     for record in options(&disk).dump(DIR).expect("a log") {
         let wal::Record { lsn, len, content, .. } = record.expect("intact");

@@ -120,6 +120,7 @@ fn random_work_on_a_disk_that_fills_up_loses_nothing() {
             }
         }
         assert_eq!(contents(&log).expect("readable"), *work.model(), "G5: seed {seed}");
+
         let log = options(&disk.reboot(Unsynced::Lost)).open(DIR).expect("it opens");
         let found = contents(&log).expect("readable");
         assert!(work.history[work.acknowledged..].contains(&found), "G5: seed {seed}");
@@ -204,12 +205,14 @@ fn a_full_disk_is_freed_although_its_oldest_segments_are_all_live() {
             // Tables of so many small batches do not fit into the reserve.
             let mut log = full_behind_live(&disk, segment, 20, len, len < 100);
             let (before, used) = (contents(&log).expect("readable"), log.stats().used_bytes);
+
             if case == "reopened" {
                 log.close().expect("G5: closing needs no space");
                 log = sized(&disk, segment).open(DIR).expect("it opens");
             } else if case == "nearly full" {
                 disk.set_capacity(Some(101 * segment as usize)); // an ordinary sweep fills the disk
             }
+
             sweep(&log);
             let context = format!("{case}, segments of {segment}, entries of {len}");
             let again = sized(&disk.after(Unsynced::Lost), segment).open(DIR).expect(&context);

@@ -3,13 +3,16 @@
 mod half_open;
 
 mod liveness;
-pub(crate) use liveness::{SILENCE_LIMIT, vanished};
+pub(crate) use liveness::{Outflow, SILENCE_LIMIT, vanished};
 
 mod plain;
 pub(crate) use plain::PlainListener;
 
 mod refusals;
 pub use refusals::RefusalCounters;
+
+mod revocations;
+pub(crate) use revocations::revoked;
 
 mod slots;
 pub use slots::{ConnectionSlots, TooFewFiles};
@@ -20,6 +23,8 @@ pub(crate) use socket::Socket;
 mod source;
 pub use source::ListenSocket;
 pub(crate) use source::{Source, as_tcp};
+
+mod stream;
 
 mod tls;
 pub(crate) use tls::{Acceptor, TlsListener};

@@ -10,6 +10,7 @@ use super::{
     SILENCE_LIMIT, Source,
     slots::ConnectionSlots,
     socket::{Socket, Stream},
+    stream::ClientStream,
 };
 
 /// The time without traffic after which TCP checks whether the client's machine is reachable.
@@ -38,7 +39,7 @@ impl Listener for PlainListener {
         let slots = self.slots.lock().await;
         let slot = slots.take().await;
         let (stream, address) = self.listener.accept().await;
-        (Socket::new(Stream::Plain(stream), slot), address)
+        (Socket::new(Stream::Plain(ClientStream::new(stream)), slot), address)
     }
 
     fn local_addr(&self) -> io::Result<Self::Addr> {

@@ -4,34 +4,49 @@ use std::{
     io,
     os::fd::{AsRawFd, RawFd},
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
 };
 
 use oarlock_tls::Certificate;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
     sync::OwnedSemaphorePermit,
 };
 use tokio_rustls::server::TlsStream;
+
+use super::{Outflow, revocations::Revocable, stream::ClientStream};
 
 /// An accepted connection. Dropping it frees its slot.
 #[derive(Debug)]
 pub(crate) struct Socket {
     stream: Stream,
+    /// Set on a port with a revocation list, until the connection takes it.
+    pub(crate) revocable: Option<Box<Revocable>>,
     _slot: Option<OwnedSemaphorePermit>,
 }
 
 /// A client's connection, after the handshake if there is one.
 #[derive(Debug)]
 pub(super) enum Stream {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Plain(ClientStream),
+    Tls(Box<TlsStream<ClientStream>>),
 }
 
 impl Socket {
     pub(super) fn new(stream: Stream, slot: Option<OwnedSemaphorePermit>) -> Self {
-        Self { stream, _slot: slot }
+        Self { stream, revocable: None, _slot: slot }
+    }
+
+    fn beneath_tls(&self) -> &ClientStream {
+        match &self.stream {
+            Stream::Plain(stream) => stream,
+            Stream::Tls(stream) => stream.get_ref().0,
+        }
+    }
+
+    pub(crate) fn outflow(&self) -> Arc<Outflow> {
+        Arc::clone(self.beneath_tls().outflow())
     }
 
     /// The common name in the client's certificate. rustls keeps a certificate only after it has verified it.
@@ -43,10 +58,7 @@ impl Socket {
 
 impl AsRawFd for Socket {
     fn as_raw_fd(&self) -> RawFd {
-        match &self.stream {
-            Stream::Plain(stream) => stream.as_raw_fd(),
-            Stream::Tls(stream) => stream.get_ref().0.as_raw_fd(),
-        }
+        self.beneath_tls().as_raw_fd()
     }
 }
 

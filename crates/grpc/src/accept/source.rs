@@ -4,12 +4,21 @@ use std::{
     io,
     net::{self, Ipv4Addr, SocketAddr},
     os::{fd::OwnedFd, unix},
+    time::Duration,
 };
 
-use axum::serve::Listener;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use super::plain::prepare;
+use crate::{
+    LimitWarning,
+    guest::{adopt, end_listener},
+};
+
+/// The pause after `accept` has failed, for instance for lack of descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+static NOT_ACCEPTED: LimitWarning = LimitWarning::new();
 
 /// The address under which the clients of a Unix socket are counted and logged.
 const UNIX_CLIENT: SocketAddr = SocketAddr::new(net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -49,21 +58,31 @@ impl Source {
     /// The next connection, with its options set. Can be cancelled without losing one.
     pub(super) async fn accept(&mut self) -> (TcpStream, SocketAddr) {
         loop {
-            let (stream, _) = match self {
-                Self::Tcp(listener) => {
-                    let (stream, address) = Listener::accept(listener).await;
-                    prepare(&stream, address);
-                    return (stream, address);
-                }
-                Self::Unix(listener) => Listener::accept(listener).await,
+            let error = match self.try_accept().await {
+                Ok(accepted) => return accepted,
+                Err(error) => error,
             };
-            match as_tcp(stream) {
-                Ok(stream) => return (stream, UNIX_CLIENT),
-                Err(error) => log::warn!(
-                    target: "oarlock_server::clients",
-                    "cannot serve a client of a Unix socket: {error}"
-                ),
+            match error.kind() {
+                // The client has gone already.
+                io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset => continue,
+                // Another thread has ended the listener, since the server stops.
+                io::ErrorKind::InvalidInput => {}
+                _ => NOT_ACCEPTED.log(format_args!(
+                    "cannot accept clients, and tries again: {error}; if descriptors are lacking, raise their limit"
+                )),
             }
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+        }
+    }
+
+    async fn try_accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        match self {
+            Self::Tcp(listener) => {
+                let (stream, address) = listener.accept().await?;
+                prepare(&stream, address);
+                Ok((adopt(stream)?, address))
+            }
+            Self::Unix(listener) => Ok((adopt(as_tcp(listener.accept().await?.0)?)?, UNIX_CLIENT)),
         }
     }
 
@@ -71,6 +90,15 @@ impl Source {
         match self {
             Self::Tcp(listener) => listener.local_addr(),
             Self::Unix(_) => Ok(UNIX_CLIENT),
+        }
+    }
+}
+
+impl Drop for Source {
+    fn drop(&mut self) {
+        match self {
+            Self::Tcp(listener) => end_listener(listener),
+            Self::Unix(listener) => end_listener(listener),
         }
     }
 }

@@ -3,16 +3,20 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::serve::Listener;
-use oarlock_tls::{Accepts, HandshakeFault, Tls};
+use oarlock_tls::{Accepts, HandshakeFault, RevocationCheck, Tls};
 use parking_lot::Mutex;
-use tokio::{io::AsyncWriteExt, net::TcpStream, runtime::Handle, task::JoinSet, time::timeout};
+use tokio::{
+    io::AsyncWriteExt, net::TcpStream, runtime::Handle, sync::watch, task::JoinSet, time::timeout,
+};
 use tokio_rustls::TlsAcceptor;
 
 use super::{
     RefusalCounters, Source,
     half_open::HalfOpen,
+    revocations::{Revocable, refresh, watch_files},
     slots::ConnectionSlots,
     socket::{Socket, Stream},
+    stream::ClientStream,
 };
 
 /// How long a handshake may take, including the wait for a connection slot, as in etcd.
@@ -38,6 +42,8 @@ pub(crate) struct TlsListener {
 pub(crate) struct Acceptor {
     accepts: Accepts,
     tls: Tls,
+    /// Changes when the files of `tls` have.
+    changes: watch::Receiver<()>,
     slots: ConnectionSlots,
     refusals: RefusalCounters,
     /// The threads share one limit, because they do not accept evenly.
@@ -52,7 +58,7 @@ enum HandshakeError {
     /// The client does not speak TLS. The socket stays open until the refusal is counted and logged.
     PlainText(TcpStream),
     /// The handshake failed. The socket still has to be closed.
-    Insecure(HandshakeFault, TcpStream),
+    Insecure(HandshakeFault, ClientStream),
 }
 
 impl TlsListener {
@@ -115,19 +121,27 @@ impl Acceptor {
         tls: Tls,
         slots: ConnectionSlots,
         refusals: RefusalCounters,
+        workers: &Handle,
     ) -> Self {
+        let changes = watch_files(tls.clone(), workers);
         let half_open = Mutex::new(HalfOpen::new(slots.set_aside(MAX_HALF_OPEN)));
-        Self { accepts, tls, slots, refusals, half_open }
+        Self { accepts, tls, changes, slots, refusals, half_open }
     }
 
     async fn accept(&self, stream: TcpStream, address: SocketAddr) -> Option<(Socket, SocketAddr)> {
+        let check = self.tls.revocation_check();
         let entered = timeout(HANDSHAKE_TIMEOUT, async {
             let stream = self.handshake(stream).await?;
             Ok((stream, self.slots.take().await))
         });
 
         match entered.await {
-            Ok(Ok((stream, slot))) => return Some((Socket::new(stream, slot), address)),
+            Ok(Ok((stream, slot))) => {
+                let revocable = self.revocable(&stream, check);
+                let mut socket = Socket::new(stream, slot);
+                socket.revocable = revocable;
+                return Some((socket, address));
+            }
             Ok(Err(HandshakeError::PlainText(socket))) => {
                 let fault = HandshakeFault::NotTls;
                 self.refusals.add(fault.label(), address, &fault);
@@ -152,6 +166,13 @@ impl Acceptor {
         None
     }
 
+    fn revocable(&self, stream: &Stream, check: Option<RevocationCheck>) -> Option<Box<Revocable>> {
+        let Stream::Tls(stream) = stream else { return None };
+        let check = check?;
+        let chain = stream.get_ref().1.peer_certificates()?.to_vec();
+        Some(Box::new(Revocable { check, chain, changes: self.changes.clone() }))
+    }
+
     async fn handshake(&self, stream: TcpStream) -> Result<Stream, HandshakeError> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {
@@ -159,17 +180,14 @@ impl Acceptor {
         }
         if first != [TLS_HANDSHAKE] {
             return match self.accepts {
-                Accepts::Either => Ok(Stream::Plain(stream)),
+                Accepts::Either => Ok(Stream::Plain(ClientStream::new(stream))),
                 _ => Err(HandshakeError::PlainText(stream)),
             };
         }
 
-        let tls = self.tls.clone();
-        // Looking at the files may take long. An error means that the runtime ends.
-        drop(tokio::task::spawn_blocking(move || tls.refresh()).await);
-
+        refresh(&self.tls).await;
         let acceptor = TlsAcceptor::from(self.tls.acceptor());
-        match acceptor.accept(stream).into_fallible().await {
+        match acceptor.accept(ClientStream::new(stream)).into_fallible().await {
             Ok(stream) => Ok(Stream::Tls(Box::new(stream))),
             Err((error, socket)) => match HandshakeFault::of_io(&error) {
                 Some(fault) => Err(HandshakeError::Insecure(fault, socket)),
@@ -181,7 +199,7 @@ impl Acceptor {
 
 /// Closes a connection so that the client can read the TLS alert. If input were left unread, the system would drop the
 /// sent data.
-async fn close(mut socket: TcpStream) -> io::Result<()> {
+async fn close(mut socket: ClientStream) -> io::Result<()> {
     socket.shutdown().await?;
     tokio::io::copy(&mut socket, &mut tokio::io::sink()).await.map(drop)
 }

@@ -340,6 +340,7 @@ mod tests {
         // `https://www.example.com` and `www.example.com` in HPACK's Huffman code.
         const URL: &[u8] = b"\x9d\x29\xad\x17\x18\x63\xc7\x8f\x0b\x97\xc8\xe9\xae\x82\xae\x43\xd3";
         const NAME: &[u8] = b"\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
+
         for (given, huffman, is_valid) in [
             (&b"http://127.0.0.1:2379/"[..], false, false),
             (b"#initially=[http://a:1]", false, false),

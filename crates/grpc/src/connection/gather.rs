@@ -20,10 +20,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The most bytes that a connection holds.
 const BUFFER_BYTES: usize = 128 << 10;
 
-/// The most unread bytes that a graceful close discards. A client sends 13 for each update of a window,
-/// and 17 for a ping.
-const DISCARDED_BYTES: usize = 16 << 10;
-
 /// The buffers of the process, 8 MiB in all. A connection keeps one between its polls only while its socket is full.
 pub(super) static BUFFERS: LazyLock<BufferPool> = LazyLock::new(|| BufferPool::new(64));
 
@@ -143,20 +139,6 @@ impl<T: AsyncWrite + Unpin> State<T> {
     }
 }
 
-/// Reads what has arrived, up to [`DISCARDED_BYTES`]. Does not wait.
-fn discard_input(socket: &mut (impl AsyncRead + Unpin), cx: &mut Context<'_>) {
-    let mut bytes = [0; DISCARDED_BYTES];
-    let mut discarded = ReadBuf::new(&mut bytes);
-    while discarded.remaining() > 0 {
-        let before = discarded.remaining();
-        // An error, the end of the stream and a wait all leave the buffer as it is.
-        let _ = Pin::new(&mut *socket).poll_read(cx, &mut discarded);
-        if discarded.remaining() == before {
-            return;
-        }
-    }
-}
-
 impl<T> Drop for State<T> {
     fn drop(&mut self) {
         if let Some(buffer) = self.buffer.take() {
@@ -165,7 +147,7 @@ impl<T> Drop for State<T> {
     }
 }
 
-impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Gathering<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for Gathering<T> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -199,11 +181,6 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Gathering<T> {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.0.lock();
         ready!(state.poll_send(cx))?;
-
-        // `h2` has not read while the buffer drained. Closing a socket with unread bytes would reset the connection,
-        // and drop what the system has yet to send.
-        discard_input(&mut state.socket, cx);
-
         Pin::new(&mut state.socket).poll_shutdown(cx)
     }
 }

@@ -272,7 +272,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: CallSink> Future for Http2<T, S> {
             sink.submit(std::mem::take(&mut this.arrived));
         }
 
-        // A connection that has ended well has shut its socket down, which sends the rest.
+        // h2 shuts the socket down at its end, which sends the rest. It skips that only after `UnexpectedEof`, as from
+        // a TLS client that closes its sending side without `close_notify`. Such a client loses the gathered bytes.
         if ended.is_pending() {
             this.socket.send(cx);
         }

@@ -45,7 +45,7 @@ use self::{
 };
 use crate::{
     LimitWarning,
-    accept::{SILENCE_LIMIT, Socket, vanished},
+    accept::{SILENCE_LIMIT, Socket, revoked, vanished},
     budget::{Eviction, ResponseBudget},
     peer::Peer,
 };
@@ -54,6 +54,7 @@ use crate::{
 const EAGER_REQUEST: Duration = Duration::from_secs(1);
 
 static BROKEN_RULE: LimitWarning = LimitWarning::new();
+static REVOKED: LimitWarning = LimitWarning::new();
 static VANISHED: LimitWarning = LimitWarning::new();
 
 /// Serves all connections until `stopping` is set, and then finishes the requests in progress.
@@ -70,8 +71,9 @@ pub(crate) async fn serve<L, S: CallSink>(
     loop {
         tokio::select! {
             (socket, address) = clients.accept() => {
-                let peer = Peer::new(address, socket.certificate_name(), budget.connection());
-                connections.spawn(connection(socket, peer, service.clone(), stopping.clone()));
+                let share = budget.connection().watching(socket.outflow());
+                let peer = Peer::new(address, socket.certificate_name(), share);
+                connections.spawn(until_revoked(socket, peer, service.clone(), stopping.clone()));
             }
             Some(_) = connections.join_next() => {}
             () = stop.as_mut() => break,
@@ -115,6 +117,24 @@ trait GracefulConnection: Future<Output = Result<(), Self::Error>> {
 
     /// The socket's error that caused `error`.
     fn io_error(error: &Self::Error) -> Option<&io::Error>;
+}
+
+/// Serves a connection, and drops it with all its requests when the client's certificate is revoked (C12).
+async fn until_revoked<S: CallSink>(
+    mut socket: Socket,
+    peer: Peer,
+    service: Service<S>,
+    stopping: watch::Receiver<bool>,
+) {
+    let address = peer.address();
+    let is_revoked = revoked(socket.revocable.take());
+    tokio::select! {
+        biased;
+        () = is_revoked => {
+            REVOKED.log(format_args!("closed the connection of {address}, whose certificate is revoked"));
+        }
+        () = connection(socket, peer, service, stopping) => {}
+    }
 }
 
 async fn connection<S: CallSink>(

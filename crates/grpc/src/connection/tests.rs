@@ -261,6 +261,7 @@ async fn a_server_that_sheds_keeps_only_the_clients_that_have_no_choice() {
     };
     let earlier = connect(address).await;
     assert!(is_answered(&earlier).await);
+
     sheds.send_replace(true);
     let is_sent_away = async {
         while earlier.clone().ready().await.is_ok() {

@@ -26,7 +26,7 @@ pub struct Judge {
     /// By group, the hosts of the survivors that the rescued member had removed before. They get no successor.
     left: BTreeMap<u64, BTreeSet<u32>>,
     /// By group and host, the absent founders that this call has given a tombstone. They still get a successor.
-    buried: BTreeSet<(u64, u32)>,
+    tombstoned: BTreeSet<(u64, u32)>,
     splits: Splits,
     /// By group and host, all members of this round, also the leaving ones. The value is the obstacle that keeps the
     /// member from running.
@@ -106,7 +106,7 @@ impl Judge {
             forced: BTreeMap::new(),
             incomplete: BTreeMap::new(),
             left: BTreeMap::new(),
-            buried: BTreeSet::new(),
+            tombstoned: BTreeSet::new(),
             splits: Splits::default(),
             members: BTreeMap::new(),
         }
@@ -155,7 +155,7 @@ impl Judge {
         }
 
         if stage == Stage::Rescuing {
-            self.bury_ancestors(survey, hosts, &mut round);
+            self.tombstone_ancestors(survey, hosts, &mut round);
         }
 
         // A new member may be waiting for keys that a leaving member owns. The program cannot see leaving members.
@@ -180,7 +180,12 @@ impl Judge {
 
     /// Orders tombstones for the absent founders of each root ancestor that is not rescued. Otherwise, a founder that
     /// is invited to a descendant would bootstrap the root again, with the keys of all descendants (H19).
-    fn bury_ancestors(&self, survey: &ReportsByGroup, hosts: &BTreeSet<u32>, round: &mut Round) {
+    fn tombstone_ancestors(
+        &self,
+        survey: &ReportsByGroup,
+        hosts: &BTreeSet<u32>,
+        round: &mut Round,
+    ) {
         let refused = BTreeSet::from_iter(round.refused.iter().map(|(group, _)| *group));
         let creations = survey.values().flatten().filter_map(|report| report.creation.as_ref());
         let founders = creations
@@ -192,7 +197,7 @@ impl Judge {
         for key @ (group, host) in BTreeSet::from_iter(founders) {
             let may_come = self.tombstones.get(&key).is_none_or(|last| *last == 0);
             if hosts.contains(&host) && may_come && !self.members.contains_key(&key) {
-                round.order(host, group, Action::Bury, host.into());
+                round.order(host, group, Action::Tombstone, host.into());
                 round.unsettled.push(group);
             }
         }
@@ -284,8 +289,8 @@ impl Judge {
             return present.member == member;
         }
 
-        let is_buried = self.buried.contains(&(group, host));
-        is_buried || self.tombstones.get(&(group, host)).is_none_or(|last| *last < member)
+        let is_tombstoned = self.tombstoned.contains(&(group, host));
+        is_tombstoned || self.tombstones.get(&(group, host)).is_none_or(|last| *last < member)
     }
 
     fn has_majority(&self, of: &Report, reports: &[Report]) -> bool {
@@ -314,10 +319,10 @@ impl Judge {
         let mut voters = reports.iter().filter(|report| of.has_voter(report.member));
         let failure = voters.find_map(|report| of.failure_of(report))?;
 
-        let has_sound_majority = self.has_majority_with(of, reports, |report| {
+        let has_healthy_majority = self.has_majority_with(of, reports, |report| {
             report.is_none_or(|report| of.failure_of(report).is_none())
         });
-        if has_sound_majority { None } else { Some(failure) }
+        if has_healthy_majority { None } else { Some(failure) }
     }
 
     /// The host of a voter that the majority needs, and that has yet to start.
@@ -378,8 +383,9 @@ impl Judge {
         let group = best.group;
         let has_majority = self.has_majority(best, reports);
         let absentee = self.needed_absentee(best, reports);
-        let needs_buried = absentee.is_some_and(|host| self.buried.contains(&(group, host)));
-        if has_majority && !needs_buried && !best.needs_copy(reports) {
+        let needs_tombstoned =
+            absentee.is_some_and(|host| self.tombstoned.contains(&(group, host)));
+        if has_majority && !needs_tombstoned && !best.needs_copy(reports) {
             round.release(best, reports);
             if let Some(obstacle) = self.needed_failure(best, reports) {
                 round.refused.push((group, obstacle));
@@ -435,7 +441,7 @@ impl Judge {
             round.order_each(Action::Hold, reports.iter().filter(|report| !report.is_held()));
             return;
         }
-        if !self.bury_founders(best, reports, hosts, round) {
+        if !self.tombstone_founders(best, reports, hosts, round) {
             return;
         }
 
@@ -451,7 +457,7 @@ impl Judge {
 
     /// Returns whether all absent founders have a tombstone, and orders the missing ones. Without a tombstone, a
     /// founder's next `create` would bootstrap the group again, under the same cluster id (H18).
-    fn bury_founders(
+    fn tombstone_founders(
         &mut self,
         best: &Report,
         reports: &[Report],
@@ -459,7 +465,7 @@ impl Judge {
         round: &mut Round,
     ) -> bool {
         let group = best.group;
-        let mut are_buried = true;
+        let mut are_tombstoned = true;
         for &member in best.members.iter().chain(&best.removed) {
             let host = host_of(member);
             if generation_of(member) == 0
@@ -467,12 +473,12 @@ impl Judge {
                 && reports.iter().all(|report| report.host() != host)
                 && self.tombstones.get(&(group, host)).is_none_or(|last| *last == 0)
             {
-                round.order(host, group, Action::Bury, member);
-                self.buried.insert((group, host));
-                are_buried = false;
+                round.order(host, group, Action::Tombstone, member);
+                self.tombstoned.insert((group, host));
+                are_tombstoned = false;
             }
         }
-        are_buried
+        are_tombstoned
     }
 
     /// Replaces the survivors that a rescue did not choose. Each keeps its data until the rescued member leads and has

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use oarlock_host_core::members::{member_on, next_member};
+use oarlock_raftnode::error::ChangeMembersError;
 use oarlock_raftnode::hosted::pending;
 use oarlock_raftnode::membership::Cluster;
-use oarlock_raftnode::{ChangeMembersError, Pending, ProposeError, ReadError};
+use oarlock_raftnode::{Pending, ProposeError, ReadError};
 
 use super::table::Groups;
 use crate::{Error, Machines};

@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use oarlock_host_core::members::host_of;
 use oarlock_raftnode::hosted::{Resolver, pending};
-use oarlock_raftnode::{NodeEnd, Pending, Role};
+use oarlock_raftnode::status::Role;
+use oarlock_raftnode::{NodeEnd, Pending};
 
 use super::quotas::{GroupView, Plan, Transfer, plan};
-use super::summary::sound_followers;
+use super::summary::healthy_followers;
 use super::table::Groups;
 use crate::{Error, Machines};
 
@@ -58,8 +59,8 @@ impl<M: Machines> Groups<M> {
             deadline: self.after(timeout),
             resolver,
         };
-        if let Some(upkeep) = &mut *self.upkeep.lock() {
-            upkeep.balances.push(balance);
+        if let Some(periodic_work) = &mut *self.periodic_work.lock() {
+            periodic_work.balances.push(balance);
         }
         balanced
     }
@@ -153,7 +154,7 @@ impl<M: Machines> Groups<M> {
         let Some(replica) = self.replica(group) else { return };
         let vitals = node.vitals();
         let leads_in_term = vitals.role == Role::Leader && vitals.term == term;
-        if leads_in_term && sound_followers(&node, &replica).contains(&to) {
+        if leads_in_term && healthy_followers(&node, &replica).contains(&to) {
             drop(node.transfer_leader(to)); // the asking member sees the outcome
         }
     }

@@ -15,10 +15,8 @@ use oarlock_raftnode::bootstrap::{
     Admission, Answer, Boot, BootError, Decision, Metadata, Recovered, boot, is_initialised,
 };
 use oarlock_raftnode::membership::{Cluster, History, quorum};
-use oarlock_raftnode::{
-    LogBatch, LogError, LogReader, LogState, LogStore, NodeBuilder, NodeEnd, NodeHandle,
-    SnapshotStore, StateMachine,
-};
+use oarlock_raftnode::storage::{LogBatch, LogError, LogReader, LogState, LogStore, SnapshotStore};
+use oarlock_raftnode::{NodeBuilder, NodeEnd, NodeHandle, StateMachine};
 
 use super::fork_check::ForkChecked;
 use super::invitations::{Parent, Rival};
@@ -34,7 +32,7 @@ use crate::{Error, Group, Machines, log};
 
 /// Why this host bootstraps a group.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Founding {
+pub(crate) enum Bootstrap {
     /// The application has requested the bootstrap.
     Called,
     /// The group exists on another host.
@@ -147,11 +145,11 @@ impl<M: Machines> Groups<M> {
         self: &Arc<Self>,
         id: u64,
         hosts: &BTreeSet<u32>,
-        founding: Founding,
+        founding: Bootstrap,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         let cluster = self.first_cluster(id, hosts)?;
         let how = Boot::New { id: self.engine.guard.host.into(), cluster: cluster.clone() };
-        self.found(id, hosts, founding, cluster, |log, snapshots| boot(log, snapshots, &how))
+        self.bootstrap(id, hosts, founding, cluster, |log, snapshots| boot(log, snapshots, &how))
     }
 
     /// Returns the cluster of a new, empty group. Fails for an id of 0, or if this host is not among the founders.
@@ -167,11 +165,11 @@ impl<M: Machines> Groups<M> {
     }
 
     /// Bootstraps this host's member of `cluster` with `boot`, and starts it. If the member exists, returns its node.
-    pub(crate) fn found(
+    pub(crate) fn bootstrap(
         self: &Arc<Self>,
         id: u64,
         hosts: &BTreeSet<u32>,
-        founding: Founding,
+        founding: Bootstrap,
         cluster: Cluster,
         boot: impl FnOnce(&mut dyn LogStore, &dyn SnapshotStore) -> Result<Recovered, BootError>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
@@ -193,7 +191,7 @@ impl<M: Machines> Groups<M> {
         let lost = self.engine.guard.record.lost();
         let living = hosts - &lost;
         living.iter().try_for_each(|host| self.check_target(*host))?;
-        if founding == Founding::Called
+        if founding == Bootstrap::Called
             && let Some(&host) = hosts.intersection(&lost).next()
         {
             self.check_late_founder(id, &living, host)?;
@@ -211,7 +209,7 @@ impl<M: Machines> Groups<M> {
         &self,
         id: u64,
         hosts: &BTreeSet<u32>,
-        founding: Founding,
+        founding: Bootstrap,
         cluster: &Cluster,
     ) -> bool {
         if self.engine.guard.record.journal().is_deleted(id, cluster.id(), None) {
@@ -221,7 +219,7 @@ impl<M: Machines> Groups<M> {
         if self.engine.log.tombstone(id).is_some_and(|last| last >= founder) {
             return true;
         }
-        founding == Founding::Called
+        founding == Bootstrap::Called
             && self.tombstones_prevent_majority(id, hosts)
             && !self.runs_elsewhere(id, hosts, cluster)
     }
@@ -265,7 +263,7 @@ impl<M: Machines> Groups<M> {
         let asked = hosts.iter().filter(|_| self.engine.scheduler.mode == Mode::Threads);
         let known = asked.filter_map(|host| self.engine.links.cluster_on(*host, group));
         let answers: Vec<_> = known.map(|id| Answer::Member(Cluster::new(id))).collect();
-        match Admission::found(self.engine.guard.host.into(), cluster).decide(&answers) {
+        match Admission::bootstrap(self.engine.guard.host.into(), cluster).decide(&answers) {
             Ok(Decision::Start) => Ok(()),
             _ => Err(Error::OtherFounders { group }),
         }
@@ -312,7 +310,7 @@ impl<M: Machines> Claim<M> {
         self.resume_fork()?;
         let Ok(cluster) = Cluster::decode(&members) else { return Ok(()) };
         let group = GroupMember { id: self.id, member };
-        if cluster.member(member).is_none() || cluster.birth(member).is_some() {
+        if cluster.member(member).is_none() || cluster.directory_id(member).is_some() {
             return Ok(());
         }
         if self.groups.is_held(self.id) {
@@ -359,7 +357,7 @@ impl<M: Machines> Claim<M> {
             && !self.groups.is_paused(self.id);
         // The checks come first, because the preparation may stop the member.
         if is_replaced && self.prepare_replacement() {
-            if proof.is_none_or(|proof| self.catch_up(&proof)) {
+            if proof.is_some_and(|proof| self.catch_up(&proof)) {
                 return self.begin_removal();
             }
             if self.groups.runs(self.id) {

@@ -16,7 +16,7 @@ use oarlock_raftnode::{NodeHandle, Pending};
 use super::pending_deletions::{Key, Order, Visit};
 use super::table::Groups;
 use crate::journal::{Hosts, Kind, is_of_history};
-use crate::peers::{Attachments, Endpoint, Note, Subject};
+use crate::peers::{Attachments, Endpoint, LifecycleKind, LifecycleMessage};
 use crate::run::Replica;
 use crate::{Error, Machines, log};
 
@@ -145,11 +145,18 @@ impl<M: Machines> Groups<M> {
         let history = order.history().or(recorded).unwrap_or(0);
 
         let own = self.engine.guard.host;
-        let subject = Subject::Delete;
+        let kind = LifecycleKind::Delete;
         let hosts = self.former_hosts(group, history);
         for &host in linked.iter().chain([&own]).filter(|host| !order.is_confirmed_by(**host)) {
-            let note = Note { subject, group, cluster, history, from: own.into(), to: host.into() };
-            self.deliver_attached(note, Attachments { proof: None, hosts: hosts.clone() });
+            let lifecycle = LifecycleMessage {
+                kind,
+                group,
+                cluster,
+                history,
+                from: own.into(),
+                to: host.into(),
+            };
+            self.deliver_attached(lifecycle, Attachments { proof: None, hosts: hosts.clone() });
         }
     }
 
@@ -206,77 +213,83 @@ impl<M: Machines> Groups<M> {
 
     /// Records which hosts have yet to confirm each of these deletions, or that none has to.
     fn record_unconfirmed(&self, deletions: Vec<(Key, Vec<u32>)>) {
-        let mut facts = Vec::new();
+        let mut journal_entries = Vec::new();
         let journal = self.engine.guard.record.journal();
         for (key @ (group, cluster), ids) in deletions {
             if ids.is_empty() {
-                facts.push(Kind::Undelivered(false).about(group, cluster));
+                journal_entries.push(Kind::Undelivered(false).about(group, cluster));
             } else if journal.undelivered.get(&key).is_some_and(|recorded| *recorded != ids) {
-                facts.push(Kind::Unconfirmed(Hosts { ids }).about(group, cluster));
+                journal_entries.push(Kind::Unconfirmed(Hosts { ids }).about(group, cluster));
             }
         }
         drop(journal);
 
-        if !facts.is_empty() {
+        if !journal_entries.is_empty() {
             let guard = Arc::clone(&self.engine.guard);
             // If this write is lost, the next start resends the deletions.
-            self.engine.jobs.short.push(Box::new(move || _ = guard.record.add(facts)));
+            self.engine.jobs.short.push(Box::new(move || _ = guard.record.add(journal_entries)));
         }
     }
 
-    /// Sends a note, or handles it directly if it is addressed to this host.
-    pub(super) fn deliver_note(self: &Arc<Self>, note: Note) {
-        self.deliver_attached(note, Attachments::default());
+    /// Sends a lifecycle message, or handles it directly if it is addressed to this host.
+    pub(super) fn deliver_lifecycle(self: &Arc<Self>, lifecycle: LifecycleMessage) {
+        self.deliver_attached(lifecycle, Attachments::default());
     }
 
-    fn deliver_attached(self: &Arc<Self>, note: Note, attachments: Attachments) {
-        if host_of(note.to) == self.engine.guard.host {
-            self.take_note(note, attachments);
+    fn deliver_attached(self: &Arc<Self>, lifecycle: LifecycleMessage, attachments: Attachments) {
+        if host_of(lifecycle.to) == self.engine.guard.host {
+            self.take_lifecycle(lifecycle, attachments);
         } else {
-            self.engine.links.send_attached(note, attachments);
+            self.engine.links.send_attached(lifecycle, attachments);
         }
     }
 
-    pub(super) fn take_notes(self: &Arc<Self>) {
-        let notes = std::mem::take(&mut *self.engine.router.notes.lock());
-        let _delay = (!notes.is_empty()).then(|| self.engine.links.delay_flush());
-        for (note, attachments) in notes {
-            self.take_note(note, attachments);
+    pub(super) fn take_lifecycle_messages(self: &Arc<Self>) {
+        let lifecycle_messages = std::mem::take(&mut *self.engine.router.lifecycle_messages.lock());
+        let _delay = (!lifecycle_messages.is_empty()).then(|| self.engine.links.delay_flush());
+        for (lifecycle, attachments) in lifecycle_messages {
+            self.take_lifecycle(lifecycle, attachments);
         }
     }
 
-    fn take_note(self: &Arc<Self>, note: Note, Attachments { proof, hosts }: Attachments) {
+    fn take_lifecycle(
+        self: &Arc<Self>,
+        lifecycle: LifecycleMessage,
+        Attachments { proof, hosts }: Attachments,
+    ) {
         let proof = proof.as_deref();
-        let Note { subject, group, cluster, .. } = note;
+        let LifecycleMessage { kind, group, cluster, .. } = lifecycle;
         if let Some(proof) = proof {
-            self.hear_proof(group, cluster, proof);
+            self.handle_proof(group, cluster, proof);
         }
 
-        match subject {
-            Subject::Query => self.answer_query(note),
-            Subject::Delete | Subject::Deleted => self.queue_deletion(note, hosts),
-            Subject::Confirmed => {
-                self.deletions.lock().confirm((group, cluster), host_of(note.from));
+        match kind {
+            LifecycleKind::Query => self.answer_query(lifecycle),
+            LifecycleKind::Delete | LifecycleKind::Deleted => self.queue_deletion(lifecycle, hosts),
+            LifecycleKind::Confirmed => {
+                self.deletions.lock().confirm((group, cluster), host_of(lifecycle.from));
             }
-            Subject::Leaving => self.answer_leaver(note, proof),
-            Subject::LeavingDeleted => {
-                self.queue_deletion(note, hosts);
-                self.answer_leaver(note, proof);
+            LifecycleKind::Leaving => self.answer_leaver(lifecycle, proof),
+            LifecycleKind::LeavingDeleted => {
+                self.queue_deletion(lifecycle, hosts);
+                self.answer_leaver(lifecycle, proof);
             }
-            Subject::Deferred => {
+            LifecycleKind::Deferred => {
                 if let Some(replica) = self.replica(group) {
-                    replica.endpoint.invite_soon(note.from);
+                    replica.endpoint.invite_soon(lifecycle.from);
                 }
             }
-            Subject::RivalWon => self.yield_to_rival(note),
-            Subject::Gone | Subject::Needed | Subject::NotNeeded => self.hear_answer(note),
-            Subject::Committed => {}
+            LifecycleKind::RivalWon => self.yield_to_rival(lifecycle),
+            LifecycleKind::Gone | LifecycleKind::Needed | LifecycleKind::NotNeeded => {
+                self.handle_answer(lifecycle);
+            }
+            LifecycleKind::Committed => {}
         }
     }
 
     /// Tells a member of its group's deletions, and of a destroyed rival.
-    fn answer_query(&self, query: Note) {
-        let Note { group, cluster, .. } = query;
+    fn answer_query(&self, query: LifecycleMessage) {
+        let LifecycleMessage { group, cluster, .. } = query;
         let journal = self.engine.guard.record.journal();
         let histories: Vec<_> = journal.deletions(group, cluster).collect();
         // Attach the stored proof: if the group has moved, the querying member may know no host with a final proof
@@ -285,18 +298,20 @@ impl<M: Machines> Groups<M> {
         drop(journal);
 
         for history in histories {
-            let answer = Note { history, ..query.answer(Subject::Deleted) };
-            self.engine.links.send_note_with(answer, kept.clone());
+            let answer = LifecycleMessage { history, ..query.answer(LifecycleKind::Deleted) };
+            self.engine.links.send_lifecycle_with(answer, kept.clone());
         }
         self.tell_of_destroyed_rival(query);
     }
 
-    fn queue_deletion(self: &Arc<Self>, note: Note, hosts: Vec<u32>) {
-        if note.subject != Subject::Delete && !self.table.read().contains_key(&note.group) {
+    fn queue_deletion(self: &Arc<Self>, lifecycle: LifecycleMessage, hosts: Vec<u32>) {
+        if lifecycle.kind != LifecycleKind::Delete
+            && !self.table.read().contains_key(&lifecycle.group)
+        {
             return;
         }
 
-        let needs_job = self.deletions.lock().queue(note, hosts);
+        let needs_job = self.deletions.lock().queue(lifecycle, hosts);
         if needs_job {
             let groups = Arc::clone(self);
             self.engine.jobs.short.push(Box::new(move || groups.record_queued_deletions()));
@@ -306,8 +321,8 @@ impl<M: Machines> Groups<M> {
     fn record_queued_deletions(self: &Arc<Self>) {
         loop {
             // A `while let` would hold the lock during the sync, and `record_deletions` takes it again.
-            let Some(notes) = self.deletions.lock().take_unrecorded() else { return };
-            if let Err(error) = self.record_deletions(&notes) {
+            let Some(lifecycle_messages) = self.deletions.lock().take_unrecorded() else { return };
+            if let Err(error) = self.record_deletions(&lifecycle_messages) {
                 let host = self.engine.guard.host;
                 log::warn!("host {host} cannot record the deletion of groups yet: {error:?}");
             }
@@ -315,9 +330,13 @@ impl<M: Machines> Groups<M> {
     }
 
     /// Records these deletions with one sync, begins the removal of their members, and sends the confirmations.
-    fn record_deletions(self: &Arc<Self>, notes: &[(Note, Vec<u32>)]) -> Result<(), Error> {
+    fn record_deletions(
+        self: &Arc<Self>,
+        lifecycle_messages: &[(LifecycleMessage, Vec<u32>)],
+    ) -> Result<(), Error> {
         let record = &self.engine.guard.record;
-        let ids: BTreeSet<u64> = notes.iter().map(|(note, _)| note.group).collect();
+        let ids: BTreeSet<u64> =
+            lifecycle_messages.iter().map(|(lifecycle, _)| lifecycle.group).collect();
         let claims = ids.into_iter().filter_map(|id| self.try_claim(id));
         // Resume any interrupted fork first, or it would create its member after the deletion.
         let claims: BTreeMap<_, _> = claims
@@ -325,11 +344,11 @@ impl<M: Machines> Groups<M> {
             .map(|claim| (claim.id, claim))
             .collect();
 
-        let mut facts = Vec::new();
+        let mut journal_entries = Vec::new();
         let mut leaving = BTreeMap::new();
         let mut recorded = Vec::new();
-        for (note, hosts) in notes {
-            let Note { subject, group, cluster, history, .. } = *note;
+        for (lifecycle, hosts) in lifecycle_messages {
+            let LifecycleMessage { kind, group, cluster, history, .. } = *lifecycle;
             let Some(claim) = claims.get(&group) else { continue };
             let member =
                 self.table.read().get(&group).map(|entry| (entry.group, entry.is_removing()));
@@ -340,10 +359,10 @@ impl<M: Machines> Groups<M> {
             let must_wait = (is_new || !self.is_leaving(group)) && !leaving.contains_key(&group);
             match member {
                 Some(_) if !is_of_history(claim.history(), history) => continue,
-                None if subject != Subject::Delete => continue,
+                None if kind != LifecycleKind::Delete => continue,
                 Some((own, false)) if must_wait => {
                     // A member that has failed or is held stays too, because it may have a split to apply (H13).
-                    facts.push(Kind::Leaving(own.member).about(group, cluster));
+                    journal_entries.push(Kind::Leaving(own.member).about(group, cluster));
                     leaving.insert(group, claim);
                 }
                 _ => {}
@@ -351,27 +370,27 @@ impl<M: Machines> Groups<M> {
 
             if is_new {
                 let deletion = Kind::Deleted(history).about(group, cluster);
-                facts.extend(record.journal().with_former_hosts(deletion, hosts));
+                journal_entries.extend(record.journal().with_former_hosts(deletion, hosts));
             }
-            if subject == Subject::Delete
-                && host_of(note.from) == self.engine.guard.host
+            if kind == LifecycleKind::Delete
+                && host_of(lifecycle.from) == self.engine.guard.host
                 && !record.journal().undelivered.contains_key(&(group, cluster))
             {
-                facts.push(Kind::Undelivered(true).about(group, cluster));
+                journal_entries.push(Kind::Undelivered(true).about(group, cluster));
             }
-            if subject == Subject::Delete {
-                recorded.push(*note);
+            if kind == LifecycleKind::Delete {
+                recorded.push(*lifecycle);
             }
         }
 
-        record.add_durably(facts)?;
+        record.add_durably(journal_entries)?;
         for claim in leaving.into_values() {
             claim.begin_leaving();
         }
 
         let _delay = self.engine.links.delay_flush();
-        for note in recorded {
-            self.deliver_note(note.answer(Subject::Confirmed));
+        for lifecycle in recorded {
+            self.deliver_lifecycle(lifecycle.answer(LifecycleKind::Confirmed));
         }
         Ok(())
     }

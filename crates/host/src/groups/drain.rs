@@ -87,8 +87,8 @@ impl<M: Machines> Groups<M> {
         let (resolver, drained) = pending();
         let next_round = self.after(Duration::ZERO);
         let deadline = self.after(timeout);
-        if let Some(upkeep) = &mut *self.upkeep.lock() {
-            upkeep.drains.push(Drain {
+        if let Some(periodic_work) = &mut *self.periodic_work.lock() {
+            periodic_work.drains.push(Drain {
                 from,
                 targets,
                 listing: None,

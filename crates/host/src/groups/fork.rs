@@ -14,7 +14,7 @@ use std::sync::Arc;
 use oarlock_grouplog::GroupStore;
 use oarlock_host_core::members::{GroupMember, HANDED_OUT, forked, member_on, renamed_id};
 use oarlock_host_core::origin::{Origin, Split, SplitTerm};
-use oarlock_raftnode::bootstrap::found_from_state;
+use oarlock_raftnode::bootstrap::bootstrap_from_state;
 use oarlock_raftnode::hosted::random_id;
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::{ApplyError, StateMachine};
@@ -49,22 +49,22 @@ impl<M: Machines> Fork for Groups<M> {
         let split = Split { parent: parent.id, cluster: node.cluster().id(), index };
         let (child, origin) = self.name_child(split, child, cluster.id());
         let claim = self.claim(child)?;
-        let founded = claim.fork(&cluster, &origin, make);
-        if matches!(founded, Err(Error::ChildExists { .. })) {
+        let bootstrapped = claim.fork(&cluster, &origin, make);
+        if matches!(bootstrapped, Err(Error::ChildExists { .. })) {
             self.pause_parent(parent, split, child, cluster.id(), origin)?;
         } else {
             self.collisions.lock().remove(&parent.id);
         }
 
-        if founded.is_err() {
+        if bootstrapped.is_err() {
             self.engine.scheduler.unsettled.lock().insert(child);
         } else if leads
-            && matches!(founded, Ok(true))
+            && matches!(bootstrapped, Ok(true))
             && let Some(replica) = self.replica(child)
         {
             replica.campaign_first();
         }
-        founded
+        bootstrapped
     }
 }
 
@@ -132,8 +132,8 @@ impl<M: Machines> Groups<M> {
         let (cluster, origin) = collision.ok_or(Error::NotPaused { group: parent })?;
         let id = renamed_id(cluster);
         let origin = Origin { is_renamed: true, ..origin };
-        let fact = Kind::Origin(origin.into()).about(id, cluster);
-        self.engine.guard.record.add_durably(vec![fact])?;
+        let journal_entry = Kind::Origin(origin.into()).about(id, cluster);
+        self.engine.guard.record.add_durably(vec![journal_entry])?;
 
         self.restart(parent).map(|_| id)
     }
@@ -157,17 +157,21 @@ impl<M: Machines> Groups<M> {
     /// Records the end of each pause whose member has passed the split, by applying it or by installing a snapshot.
     pub(super) fn end_passed_pauses(self: &Arc<Self>) {
         let pauses = self.engine.guard.record.journal().pauses.clone();
-        let mut facts = Vec::new();
+        let mut journal_entries = Vec::new();
         for (id, (pause, cluster)) in pauses {
             if self.has_applied(id, pause.index) {
-                facts.push(Kind::Pause(Pause { is_over: true, ..pause }).about(id, cluster));
+                journal_entries
+                    .push(Kind::Pause(Pause { is_over: true, ..pause }).about(id, cluster));
             }
         }
 
-        if !facts.is_empty() {
+        if !journal_entries.is_empty() {
             // After an error, the next visit or the next change of the record completes the update.
             let guard = Arc::clone(&self.engine.guard);
-            self.engine.jobs.short.push(Box::new(move || _ = guard.record.update_journal(facts)));
+            self.engine
+                .jobs
+                .short
+                .push(Box::new(move || _ = guard.record.update_journal(journal_entries)));
         }
     }
 }
@@ -200,7 +204,7 @@ impl<M: Machines> Claim<M> {
         self.groups.add_origin(self.id, cluster.id(), origin)?;
         self.groups.engine.guard.record.set_fork(self.id, Some(cluster))?;
         let state = self.guarded(|| make(group.into(), cluster.levels().machine))?;
-        self.found(group, log, cluster, state).map(|()| true)
+        self.bootstrap(group, log, cluster, state).map(|()| true)
     }
 
     /// Returns the child's local member and its empty log. `None` if the child has no member on this host, if the table
@@ -216,7 +220,7 @@ impl<M: Machines> Claim<M> {
     }
 
     /// Makes the child durable, starts it, and ends the fork.
-    fn found(
+    fn bootstrap(
         &self,
         group: GroupMember,
         log: GroupStore,
@@ -225,7 +229,7 @@ impl<M: Machines> Claim<M> {
     ) -> Result<(), Error> {
         let booted = self.boot_by(log, |log, snapshots| {
             let view = state.as_deref_mut().map(|view| view as _);
-            found_from_state(log, snapshots, group.member, cluster, view)
+            bootstrap_from_state(log, snapshots, group.member, cluster, view)
         })?;
         drop(state);
         self.groups.engine.log.sync()?;
@@ -249,7 +253,7 @@ impl<M: Machines> Claim<M> {
                 machines.destroy(group.into()).map(|()| None)
             })?;
             if let Some(state) = state {
-                return self.found(group, log, &cluster, state);
+                return self.bootstrap(group, log, &cluster, state);
             }
         }
         engine.guard.record.set_fork(self.id, None)

@@ -4,9 +4,10 @@ use std::io::Read;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use oarlock_raftnode::apply::Fingerprint;
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::{
-    ApplyError, Committed, Fingerprint, RestoreError, SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Committed, RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
 
 use crate::group::Attachment;

@@ -3,8 +3,10 @@
 use std::time::{Duration, Instant};
 
 use oarlock_host_core::members::shuffled;
+use oarlock_raftnode::Pending;
+use oarlock_raftnode::error::TransferError;
 use oarlock_raftnode::hosted::{Resolver, pending};
-use oarlock_raftnode::{Pending, Role, TransferError};
+use oarlock_raftnode::status::Role;
 
 use super::table::Groups;
 use crate::{Error, Machines};
@@ -33,8 +35,8 @@ impl<M: Machines> Groups<M> {
         let (resolver, handed) = pending();
         let next_round = self.after(Duration::ZERO);
         let deadline = self.after(timeout);
-        if let Some(upkeep) = &mut *self.upkeep.lock() {
-            upkeep.hand_overs.push(HandOver {
+        if let Some(periodic_work) = &mut *self.periodic_work.lock() {
+            periodic_work.hand_overs.push(HandOver {
                 waiting: Vec::new(),
                 round: Vec::new(),
                 transfers: Vec::new(),

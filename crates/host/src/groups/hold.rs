@@ -9,7 +9,7 @@
 use oarlock_grouplog::{GroupLog, GroupStore};
 use oarlock_host_core::messages::{Condition, Stage};
 use oarlock_raftnode::bootstrap::Metadata;
-use oarlock_raftnode::{LogBatch, LogError, LogStore};
+use oarlock_raftnode::storage::{LogBatch, LogError, LogStore};
 use prost::Message;
 
 use super::table::{Groups, State};

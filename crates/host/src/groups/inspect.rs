@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use oarlock_grouplog::GroupStore;
 use oarlock_host_core::members::{GroupMember, replaced_by};
 use oarlock_host_core::messages::{Condition, Report, Voters};
-use oarlock_raftnode::bootstrap::{
-    NoState, Standalone, plan_standalone_with_data, replay, stored_verdict,
-};
+use oarlock_raftnode::ApplyError;
+use oarlock_raftnode::bootstrap::{NoState, Standalone, plan_standalone, replay, stored_verdict};
 use oarlock_raftnode::membership::{Cluster, Member, UncommittedTail};
-use oarlock_raftnode::{ApplyError, LogStore};
+use oarlock_raftnode::storage::LogStore;
 
 use super::hold::mark_of;
 use super::survivors::RESCUE;
@@ -33,9 +32,8 @@ impl<M: Machines> Claim<M> {
             [(UncommittedTail::Discard, 0 < commit), (UncommittedTail::Keep, commit < last_index)];
         let mut quorums = Vec::new();
         for (tail, _) in ends.into_iter().filter(|(_, exists)| *exists) {
-            let rescue = Standalone { tail, ..RESCUE };
-            let plan =
-                mode.with_ids(|| plan_standalone_with_data(store, &*snapshots, rescue, commit))?;
+            let rescue = Standalone { tail, applied: Some(commit), ..RESCUE };
+            let plan = mode.with_ids(|| plan_standalone(store, &*snapshots, rescue))?;
             for end in plan.iter().map(|plan| &plan.configuration) {
                 quorums.extend(
                     [end.voters(), end.voters_outgoing()]

@@ -13,11 +13,11 @@ use oarlock_host_core::origin::{Creation, Origin, Split};
 use oarlock_raftnode::NodeHandle;
 use oarlock_raftnode::membership::Cluster;
 
-use super::boot::Founding;
+use super::boot::Bootstrap;
 use super::table::{Claim, Groups};
 use crate::journal::{Kind, is_of_history};
 use crate::machines::Output;
-use crate::peers::{Invitation, Note, Subject};
+use crate::peers::{Invitation, LifecycleKind, LifecycleMessage};
 use crate::{Error, Group, Machines, log};
 
 /// Invitations are dropped while this many long jobs are queued. Their senders repeat them.
@@ -44,22 +44,22 @@ fn has_committed<R: Send + 'static>(child: &NodeHandle<R>) -> bool {
     child.vitals().commit > Group::FORK_INDEX
 }
 
-/// Whether an invited child has had a leader. A child's members publish their birth ids after its first election.
+/// Whether an invited child has had a leader. A child's members publish their directory ids after its first election.
 fn has_had_leader(child: &Cluster) -> bool {
-    child.members().any(|member| child.birth(member.id).is_some())
+    child.members().any(|member| child.directory_id(member.id).is_some())
 }
 
 /// Whether the encoded `members` are readable, and show that `member` has never run.
 fn is_unborn(members: &[u8], member: u64) -> bool {
-    Cluster::decode(members).is_ok_and(|cluster| cluster.birth(member).is_none())
+    Cluster::decode(members).is_ok_and(|cluster| cluster.directory_id(member).is_none())
 }
 
-/// Whether `node` is the member that a `RivalWon` note addresses, and has committed nothing.
-fn is_losing_rival<R: Send + 'static>(node: &NodeHandle<R>, note: Note) -> bool {
+/// Whether `node` is the member that a `RivalWon` lifecycle message addresses, and has committed nothing.
+fn is_losing_rival<R: Send + 'static>(node: &NodeHandle<R>, lifecycle: LifecycleMessage) -> bool {
     let own = node.cluster();
-    node.id() == note.to
-        && own.id() == note.cluster
-        && is_of_history(own.history(), note.history)
+    node.id() == lifecycle.to
+        && own.id() == lifecycle.cluster
+        && is_of_history(own.history(), lifecycle.history)
         && !has_committed(node)
 }
 
@@ -68,7 +68,7 @@ impl<M: Machines> Groups<M> {
         self: &Arc<Self>,
         id: u64,
         hosts: &BTreeSet<u32>,
-        founding: Founding,
+        founding: Bootstrap,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         if hosts.contains(&0) || !hosts.contains(&self.engine.guard.host) {
             return self.create(id, hosts, founding); // returns the matching error
@@ -123,7 +123,7 @@ impl<M: Machines> Groups<M> {
             }
 
             let founders = founders.into_iter().collect();
-            match groups.create_everywhere(first, &founders, Founding::Invited) {
+            match groups.create_everywhere(first, &founders, Bootstrap::Invited) {
                 // In a restore, the rescue gives this founder a tombstone, and waits for the join (H19).
                 Ok(_) | Err(Error::Removed { .. } | Error::Restoring) => {}
                 Err(Error::Stopped) => return,
@@ -140,8 +140,8 @@ impl<M: Machines> Groups<M> {
 
     /// Asks the `inviter` to invite this host's `member` again soon.
     pub(super) fn defer(&self, group: u64, inviter: u64, member: u64) {
-        self.engine.links.send_note(Note {
-            subject: Subject::Deferred,
+        self.engine.links.send_lifecycle(LifecycleMessage {
+            kind: LifecycleKind::Deferred,
             group,
             cluster: 0,
             history: 0,
@@ -153,22 +153,22 @@ impl<M: Machines> Groups<M> {
     /// Answers `query` with `RivalWon` if the child had a leader under its other id, and that local member is
     /// destroyed. A deletion names only that other id. A stored proof shows that the member had committed an entry
     /// (H14).
-    pub(super) fn tell_of_destroyed_rival(&self, query: Note) {
+    pub(super) fn tell_of_destroyed_rival(&self, query: LifecycleMessage) {
         let journal = self.engine.guard.record.journal();
         let rival = journal.ids_of(query.cluster).find(|id| *id != query.group);
         let proof = rival.and_then(|rival| journal.proof(rival, query.cluster));
         drop(journal);
         if let Some(proof) = proof {
-            let answer = query.answer(Subject::RivalWon);
-            self.engine.links.send_note(Note { history: proof.history, ..answer });
+            let answer = query.answer(LifecycleKind::RivalWon);
+            self.engine.links.send_lifecycle(LifecycleMessage { history: proof.history, ..answer });
         }
     }
 
     /// Removes the local member of a child that has elected a leader under its other id (H14).
-    pub(super) fn yield_to_rival(self: &Arc<Self>, note: Note) {
-        let group = note.group;
+    pub(super) fn yield_to_rival(self: &Arc<Self>, lifecycle: LifecycleMessage) {
+        let group = lifecycle.group;
         self.in_job(group, move |claim| {
-            if !claim.groups.started_node(group).is_ok_and(|node| is_losing_rival(&node, note)) {
+            if !claim.groups.started_node(group).is_ok_and(|node| is_losing_rival(&node, lifecycle)) {
                 return;
             }
             if let Err(error) = claim.begin_removal() {
@@ -243,8 +243,8 @@ impl<M: Machines> Claim<M> {
             && winner.id() == cluster.id()
             && has_committed(&node)
         {
-            self.groups.engine.links.send_note(Note {
-                subject: Subject::RivalWon,
+            self.groups.engine.links.send_lifecycle(LifecycleMessage {
+                kind: LifecycleKind::RivalWon,
                 group: self.id,
                 cluster: cluster.id(),
                 history: winner.history().map_or(0, |history| history.id),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use oarlock_host_core::proof::Proof;
 use oarlock_raftnode::{Pending, ReadError};
 
-use crate::peers::Subject;
+use crate::peers::LifecycleKind;
 use crate::run::Replica;
 
 /// The maximum number of members that one visit looks at.
@@ -54,8 +54,8 @@ pub(super) struct Leaver {
     visits: u32,
     /// Whether the group was deleted when this wait began.
     is_deleted: bool,
-    /// The number of visits in which the member has queried its peers.
-    questions: u32,
+    /// Whether the member has queried its peers.
+    has_asked: bool,
     /// The pending read index request, and the index that the first successful request returned.
     read: Option<Pending<u64, ReadError>>,
     read_index: Option<u64>,
@@ -82,8 +82,8 @@ impl Leaver {
         known.max(self.covered)
     }
 
-    pub(super) const fn questions(&self) -> u32 {
-        self.questions
+    pub(super) const fn has_asked(&self) -> bool {
+        self.has_asked
     }
 
     pub(super) const fn gone(&self) -> &BTreeSet<u64> {
@@ -100,8 +100,8 @@ impl Leaver {
         self.visits
     }
 
-    pub(super) const fn count_question(&mut self) {
-        self.questions = self.questions.saturating_add(1);
+    pub(super) const fn note_query(&mut self) {
+        self.has_asked = true;
     }
 
     /// Takes the answer to the read index request, if it has come. Returns whether a new request is due.
@@ -117,18 +117,18 @@ impl Leaver {
     }
 
     /// Replaces a peer's earlier answer.
-    pub(super) fn hear_answer(&mut self, peer: u64, answer: Subject) {
+    pub(super) fn handle_answer(&mut self, peer: u64, answer: LifecycleKind) {
         self.gone.remove(&peer);
         self.needed_by.remove(&peer);
         match answer {
-            Subject::Gone => _ = self.gone.insert(peer),
-            Subject::Needed => _ = self.needed_by.insert(peer),
+            LifecycleKind::Gone => _ = self.gone.insert(peer),
+            LifecycleKind::Needed => _ = self.needed_by.insert(peer),
             _ => {}
         }
     }
 
     /// Notes a proof that covers the member's log up to the index `covered`.
-    pub(super) fn hear_proof(&mut self, proof: &Proof, covered: u64) {
+    pub(super) fn handle_proof(&mut self, proof: &Proof, covered: u64) {
         self.covered = self.covered.max(covered);
         let is_final = proof.is_final && (proof.follows_deletion || !self.is_deleted);
         if is_final && self.final_proof.as_ref().is_none_or(|known| known.end() < proof.end()) {

@@ -21,15 +21,12 @@ use oarlock_raftnode::{NodeEnd, NodeHandle};
 
 use super::leavers::Leaver;
 use super::table::{Claim, Entry, Groups, State};
-use crate::journal::{Fact, Kind};
+use crate::journal::{JournalEntry, Kind};
 use crate::machines::Output;
-use crate::peers::{Note, Subject};
+use crate::peers::{LifecycleKind, LifecycleMessage};
 use crate::run::Replica;
 use crate::{Awaited, Error, Group, Machines, RemovedMember, log};
 
-/// How many times a leaving member queries its peers if one of them runs a release without proofs. Such a peer relies
-/// on its `Needed` answer arriving, and sends the same number of queries itself.
-const QUESTIONS_BESIDE_EARLIER_RELEASE: u32 = 3;
 /// After this many visits, the host logs a warning.
 const WARN_VISITS: u32 = 60;
 /// After the warning, a member queries its peers only once in this many visits.
@@ -44,21 +41,21 @@ fn is_alone_and_done<R: Send + 'static>(node: &NodeHandle<R>, replica: &Replica)
 fn may_start_again(error: &Error) -> bool {
     match error {
         Error::Held { .. } => false,
-        Error::Boot { source, .. } => !matches!(**source, BootError::Verdict { .. }),
+        Error::Boot { source, .. } => !matches!(**source, BootError::DirectoryVerdict { .. }),
         _ => true,
     }
 }
 
-/// Whether `entry` is the member that a leaving peer's `note` asks about.
-fn is_addressed<R>(entry: &Entry<R>, note: Note, asks_any_member: bool) -> bool {
-    if entry.group.member != note.to && !asks_any_member {
+/// Whether `entry` is the member that a leaving peer's `lifecycle` asks about.
+fn is_addressed<R>(entry: &Entry<R>, lifecycle: LifecycleMessage, asks_any_member: bool) -> bool {
+    if entry.group.member != lifecycle.to && !asks_any_member {
         return false;
     }
     match &entry.state {
         State::Started { replica, .. } => {
             // If a group was bootstrapped twice, both histories use the same member ids (H12).
-            replica.endpoint.cluster_id() == note.cluster
-                && (note.history == 0 || [0, note.history].contains(&replica.history()))
+            replica.endpoint.cluster_id() == lifecycle.cluster
+                && (lifecycle.history == 0 || [0, lifecycle.history].contains(&replica.history()))
                 && !(asks_any_member && replica.log.last_index() == 0)
         }
         State::Down(_) => true,
@@ -175,7 +172,6 @@ impl<M: Machines> Groups<M> {
             return Some(Awaited::RenameChild);
         }
 
-        let earlier = self.voters_that_need_a_majority(id);
         let leavers = self.leavers.read();
         let leaver = leavers.get(id)?;
         let vitals = node.vitals();
@@ -211,14 +207,12 @@ impl<M: Machines> Groups<M> {
         let is_released = leaver.knows_commits(&replica)
             || is_alone_and_done(&node, &replica)
             || (vitals.is_quarantined && has_applied_log);
-        let awaits_majority = may_have_majority && !is_released;
+        let is_needed = leaver.needed_by().iter().any(|peer| !is_gone(*peer));
+        let awaits_majority = may_have_majority && (!is_released || is_needed);
         if is_paused || awaits_majority {
             return obstacle.or(Some(Awaited::Majority { hosts: hosts_of(others) }));
         }
-
-        let hosts =
-            hosts_of(leaver.needed_by().iter().copied().chain(earlier).filter(|id| !is_gone(*id)));
-        (may_have_majority && !hosts.is_empty()).then_some(Awaited::EarlierRelease { hosts })
+        None
     }
 
     /// Returns the voters of a leaving member's group. An empty member knows no voters, but one may need its vote. So
@@ -239,14 +233,8 @@ impl<M: Machines> Groups<M> {
     }
 
     fn may_leave(&self, id: u64) -> bool {
-        let record = &self.engine.guard.record;
-        let is_mixed = self.started_node(id).is_ok_and(|node| {
-            node.cluster().members().any(|member| record.lacks_proofs(host_of(member.id)))
-        });
-
         // A query from an earlier visit has given the peers one visit interval to answer with their proofs.
-        let least = if is_mixed { QUESTIONS_BESIDE_EARLIER_RELEASE } else { 1 };
-        let has_asked = self.leavers.read().get(id).is_some_and(|own| own.questions() >= least);
+        let has_asked = self.leavers.read().get(id).is_some_and(Leaver::has_asked);
         has_asked && self.awaited(id).is_none()
     }
 
@@ -334,12 +322,13 @@ impl<M: Machines> Groups<M> {
         let from = node.id();
         let proof = replica.proof();
         let deleted = self.deletion_of(&replica);
-        let subject = if deleted.is_some() { Subject::LeavingDeleted } else { Subject::Leaving };
+        let kind =
+            if deleted.is_some() { LifecycleKind::LeavingDeleted } else { LifecycleKind::Leaving };
         // The group may have got its history id after the deletion was recorded.
         let history = if proof.history == 0 { deleted.unwrap_or(0) } else { proof.history };
-        let note = Note { subject, group, cluster, history, from, to: from };
+        let lifecycle = LifecycleMessage { kind, group, cluster, history, from, to: from };
         if deleted == Some(0) && history != 0 {
-            self.deliver_note(Note { subject: Subject::Deleted, ..note });
+            self.deliver_lifecycle(LifecycleMessage { kind: LifecycleKind::Deleted, ..lifecycle });
         }
 
         let mut peers = self.awaited_voters(&node, &replica);
@@ -353,76 +342,44 @@ impl<M: Machines> Groups<M> {
         }
 
         for to in peers.into_iter().filter(|id| *id != from) {
-            self.engine.links.send_note_with(Note { to, ..note }, Some(proof.clone()));
+            self.engine
+                .links
+                .send_lifecycle_with(LifecycleMessage { to, ..lifecycle }, Some(proof.clone()));
         }
         if let Some(leaver) = self.leavers.write().get_mut(group) {
-            leaver.count_question();
+            leaver.note_query();
         }
     }
 
     /// Answers a member that is about to leave, and has sent this proof.
-    pub(super) fn answer_leaver(&self, note: Note, proof: Option<&Proof>) {
-        let Note { group, cluster, .. } = note;
+    pub(super) fn answer_leaver(&self, lifecycle: LifecycleMessage, proof: Option<&Proof>) {
+        let LifecycleMessage { group, cluster, .. } = lifecycle;
         let asks_any_member = proof.is_some_and(|proof| proof.end().0 == 0);
         let is_here = self
             .table
             .read()
             .get(&group)
-            .is_some_and(|entry| is_addressed(entry, note, asks_any_member));
+            .is_some_and(|entry| is_addressed(entry, lifecycle, asks_any_member));
         if !is_here {
             let journal = self.engine.guard.record.journal();
             let left =
                 journal.proof(group, cluster).or_else(|| journal.proof_of_split(group, cluster));
             drop(journal);
-            return self.engine.links.send_note_with(note.answer(Subject::Gone), left);
+            return self
+                .engine
+                .links
+                .send_lifecycle_with(lifecycle.answer(LifecycleKind::Gone), left);
         }
 
-        // An earlier release stores no final proof, so the sender must stay until the local member has a read index.
-        let leaves_too = note.subject == Subject::LeavingDeleted || self.is_leaving(group);
-        let needs_read_index = proof.is_none() && leaves_too && self.needs_majority(group);
-        let is_needed = needs_read_index || !self.voters_that_need_a_majority(group).is_empty();
-        let subject = if is_needed { Subject::Needed } else { Subject::NotNeeded };
-        self.engine.links.send_note(note.answer(subject));
+        self.engine.links.send_lifecycle(lifecycle.answer(LifecycleKind::NotNeeded));
     }
 
-    /// Returns the parent's voters on releases without proofs, while a local child may hold the only copy of its data.
-    /// The parent must keep its majority until those voters have applied the split, or the child has committed an
-    /// entry.
-    fn voters_that_need_a_majority(&self, parent: u64) -> Vec<u64> {
-        let Ok(node) = self.started_node(parent) else { return Vec::new() };
-
-        let record = &self.engine.guard.record;
-        let cluster = node.cluster();
-        let mut voters = Vec::from_iter(cluster.voters().map(|voter| voter.id));
-        voters.retain(|id| {
-            let host = host_of(*id);
-            record.lacks_proofs(host) && self.engine.links.contains(host) && !record.is_lost(host)
-        });
-        if let Some(leaver) = self.leavers.read().get(parent) {
-            voters.retain(|id| !leaver.gone().contains(id));
-        }
-
-        if voters.is_empty() {
-            return voters;
-        }
-
-        let children = record.journal().children(parent);
-        let mut nodes = children.into_iter().filter_map(|child| self.node(child).ok());
-        let has_uncommitted_child = nodes.any(|child| child.vitals().commit == Group::FORK_INDEX);
-        if has_uncommitted_child { voters } else { Vec::new() }
-    }
-
-    /// Whether a member that is leaving, or is about to, may need its peers to apply its committed entries.
-    fn needs_majority(&self, id: u64) -> bool {
-        let Some((node, replica)) = self.started_member(id) else { return true };
-        if node.end().is_some() {
-            return replica.unapplied() > 0;
-        }
-        !self.leavers.read().get(id).is_some_and(|leaver| leaver.knows_commits(&replica))
-    }
-
-    /// Handles a peer's answer to a leaving member. First pass the answer's proof to [`hear_proof`](Self::hear_proof).
-    pub(super) fn hear_answer(&self, Note { subject, group, cluster, from, to, .. }: Note) {
+    /// Handles a peer's answer to a leaving member. First pass the answer's proof to
+    /// [`handle_proof`](Self::handle_proof).
+    pub(super) fn handle_answer(
+        &self,
+        LifecycleMessage { kind, group, cluster, from, to, .. }: LifecycleMessage,
+    ) {
         let is_asker = self.replica(group).is_some_and(|replica| {
             replica.group.member == to && replica.endpoint.cluster_id() == cluster
         });
@@ -431,12 +388,12 @@ impl<M: Machines> Groups<M> {
         }
 
         if let Some(leaver) = self.leavers.write().get_mut(group) {
-            leaver.hear_answer(from, subject);
+            leaver.handle_answer(from, kind);
         }
     }
 
     /// Lets the local member of a group, whether or not it is leaving, commit the entries that a proof covers.
-    pub(super) fn hear_proof(&self, group: u64, cluster: u64, proof: &Proof) {
+    pub(super) fn handle_proof(&self, group: u64, cluster: u64, proof: &Proof) {
         let Some(replica) = self.replica(group) else { return };
         if replica.endpoint.cluster_id() != cluster || !replica.accepts(proof) {
             return;
@@ -444,20 +401,20 @@ impl<M: Machines> Groups<M> {
         let covered = replica.commit_covered(proof);
 
         if let Some(leaver) = self.leavers.write().get_mut(group) {
-            leaver.hear_proof(proof, covered);
+            leaver.handle_proof(proof, covered);
         }
     }
 
     /// Tells the local ancestors of an invited group that their splits are committed.
     pub(super) fn tell_ancestors_of_splits(&self, origin: &Origin) {
         for (split, term) in origin.splits_with_terms() {
-            self.hear_proof(split.parent, split.cluster, &term.proof(split.index));
+            self.handle_proof(split.parent, split.cluster, &term.proof(split.index));
         }
     }
 
-    /// The journal fact that keeps a destroyed member's proof. A group that has never had another member needs none,
+    /// The journal entry that keeps a destroyed member's proof. A group that has never had another member needs none,
     /// nor does one that has never committed an entry.
-    pub(super) fn proof_to_keep(&self, id: u64) -> Option<Fact> {
+    pub(super) fn proof_to_keep(&self, id: u64) -> Option<JournalEntry> {
         let (node, replica) = self.started_member(id)?;
         let mut proof = replica.proof();
         if let Some(leaver) = self.leavers.read().get(id) {
@@ -467,7 +424,7 @@ impl<M: Machines> Groups<M> {
         let cluster = node.cluster();
         let was_alone = cluster.members().len() == 1 && cluster.removed().is_empty();
         (!was_alone && proof.end().0 > Group::FORK_INDEX)
-            .then(|| Fact::of_proof(id, replica.endpoint.cluster_id(), &proof))
+            .then(|| JournalEntry::of_proof(id, replica.endpoint.cluster_id(), &proof))
     }
 }
 

@@ -3,15 +3,16 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::iter::successors;
 use std::sync::Arc;
 
+use oarlock_raftnode::chain::causes;
+use oarlock_raftnode::error::NodeError;
+use oarlock_raftnode::storage::{LogError, Space};
 use oarlock_raftnode::wal::NoRoom;
 use oarlock_raftnode::wal::vfs::is_out_of_descriptors;
-use oarlock_raftnode::{LogError, NodeError, Space};
 
+use super::periodic_work::VISIT_INTERVAL;
 use super::table::Groups;
-use super::upkeep::VISIT_INTERVAL;
 use crate::permits::Permits;
 use crate::{Machines, log};
 
@@ -153,11 +154,7 @@ impl<M: Machines> Groups<M> {
 /// Whether a full disk, a quota or a lack of file descriptors is among the causes of `error`, which may come from the
 /// user's state machine.
 fn lacks_space(error: &(dyn std::error::Error + 'static)) -> bool {
-    let mut causes = successors(Some(error), |&cause| match cause.downcast_ref::<io::Error>() {
-        Some(wrapper) => wrapper.get_ref().map(|inner| inner as _), // its `source` skips that error
-        None => cause.source(),
-    });
-    causes.any(|cause| cause.downcast_ref().is_some_and(is_shortage))
+    causes(error).any(|cause| cause.downcast_ref().is_some_and(is_shortage))
 }
 
 fn is_shortage(error: &io::Error) -> bool {

@@ -4,7 +4,7 @@ mod additions;
 mod balance;
 
 mod boot;
-pub(crate) use boot::Founding;
+pub(crate) use boot::Bootstrap;
 
 mod deletion;
 mod drain;
@@ -37,4 +37,4 @@ mod survivors;
 mod table;
 pub(crate) use table::{Groups, Settings};
 
-mod upkeep;
+mod periodic_work;

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use oarlock_host_core::members::{due_removal, host_of, member_on, next_member, replaced_by};
+use oarlock_raftnode::error::ChangeMembersError;
 use oarlock_raftnode::hosted::{Resolver, pending};
 use oarlock_raftnode::membership::{Change, ChangeError, ChangeRequest, Cluster, Member};
-use oarlock_raftnode::{ChangeMembersError, NodeEnd, NodeHandle, Pending, ProposeError, ReadError};
+use oarlock_raftnode::{NodeEnd, NodeHandle, Pending, ProposeError, ReadError};
 
 use super::table::Groups;
 use crate::machines::Output;
@@ -57,8 +58,8 @@ impl<M: Machines> Groups<M> {
             Ok(node) => {
                 let step = Step::Reading(node.read_index());
                 let deadline = self.after(timeout);
-                if let Some(upkeep) = &mut *self.upkeep.lock() {
-                    upkeep.moves.push(Move {
+                if let Some(periodic_work) = &mut *self.periodic_work.lock() {
+                    periodic_work.moves.push(Move {
                         group,
                         from,
                         to,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use oarlock_host_core::members::host_of;
 use oarlock_raftnode::membership::{Cluster, History, quorum};
 
-use crate::peers::Note;
+use crate::peers::LifecycleMessage;
 
 /// The maximum number of deletions that wait to be recorded. Further ones are dropped, and their senders repeat them.
 const MAX_UNRECORDED: usize = 16_384;
@@ -18,7 +18,7 @@ pub(super) type Key = (u64, u64);
 #[derive(Default)]
 pub(super) struct Deletions {
     /// The deletions that wait to be recorded, each with its group's hosts. One job records them together.
-    unrecorded: Vec<(Note, Vec<u32>)>,
+    unrecorded: Vec<(LifecycleMessage, Vec<u32>)>,
     has_job: bool,
     /// The deletions that were requested on this host.
     orders: BTreeMap<Key, Order>,
@@ -37,15 +37,15 @@ pub(super) struct Visit {
 
 impl Deletions {
     /// Queues a deletion to be recorded. Returns `true` if the caller has to start the job that records them.
-    pub(super) fn queue(&mut self, note: Note, hosts: Vec<u32>) -> bool {
+    pub(super) fn queue(&mut self, lifecycle: LifecycleMessage, hosts: Vec<u32>) -> bool {
         if self.unrecorded.len() < MAX_UNRECORDED {
-            self.unrecorded.push((note, hosts));
+            self.unrecorded.push((lifecycle, hosts));
         }
         !std::mem::replace(&mut self.has_job, true)
     }
 
     /// Takes the deletions that the job records next. After `None`, the job must end.
-    pub(super) fn take_unrecorded(&mut self) -> Option<Vec<(Note, Vec<u32>)>> {
+    pub(super) fn take_unrecorded(&mut self) -> Option<Vec<(LifecycleMessage, Vec<u32>)>> {
         self.has_job = !self.unrecorded.is_empty();
         self.has_job.then(|| std::mem::take(&mut self.unrecorded))
     }

@@ -115,6 +115,7 @@ mod tests {
                 let most = random.usize(..hosts.len());
                 view(group, hosts, hosts[random.usize(..=most)])
             };
+
             let mut views: Vec<_> = (0..count).map(&mut any).collect();
             let mut left = plan(&views, |_| false, |_| false);
             while !left.transfers.is_empty() {
@@ -122,6 +123,7 @@ mod tests {
                 views[done.group as usize].leader = done.to;
                 assert_eq!(plan(&views, |_| false, |_| false), left, "seed {seed} (H23)");
             }
+
             for hosts in lists {
                 let class: Vec<_> =
                     views.iter().filter(|view| view.hosts == hosts).cloned().collect();

@@ -1,6 +1,6 @@
 //! Removes a member in four steps: persist the decision, stop the node, write a tombstone, destroy the data (H4).
 //!
-//! A decision is a fact in the journal. The host's record lists the members whose data is being destroyed, because
+//! A decision is an entry in the journal. The host's record lists the members whose data is being destroyed, because
 //! every release looks for them there. The record is rewritten as a whole, so one write covers the steps of many
 //! removals.
 
@@ -12,8 +12,9 @@ use std::time::Duration;
 use oarlock_grouplog::Error as LogFault;
 use oarlock_host_core::members::GroupMember;
 use oarlock_host_core::proof::Proof;
-use oarlock_raftnode::bootstrap::{Remedy, Verdict, stored_verdict};
-use oarlock_raftnode::{ApplyError, LogStore, NodeEnd, NodeHandle, Space};
+use oarlock_raftnode::bootstrap::{DirectoryVerdict, Remedy, stored_verdict};
+use oarlock_raftnode::storage::{LogStore, Space};
+use oarlock_raftnode::{ApplyError, NodeEnd, NodeHandle};
 
 use super::table::{Claim, Entry, Groups, Removal, State};
 use crate::journal::Kind;
@@ -36,7 +37,7 @@ enum Step {
 
 /// Whether a member that the node does not know has refused it as removed. A node accepts its removal only from members
 /// that it knows, and a node that lags far may know none of them. So the host acts on such refusals.
-fn is_removed_by_stranger<R: Send + 'static>(node: &NodeHandle<R>, replica: &Replica) -> bool {
+fn is_removed_by_other_history<R: Send + 'static>(node: &NodeHandle<R>, replica: &Replica) -> bool {
     replica.endpoint.removed_by().is_some_and(|by| node.cluster().member(by).is_none())
 }
 
@@ -47,9 +48,9 @@ impl<R: Send + 'static> Entry<R> {
                 let is_removed = match node.end() {
                     Some(NodeEnd::Removed) => true,
                     Some(_) => {
-                        node.vitals().is_quarantined && is_removed_by_stranger(node, replica)
+                        node.vitals().is_quarantined && is_removed_by_other_history(node, replica)
                     }
-                    None => is_removed_by_stranger(node, replica),
+                    None => is_removed_by_other_history(node, replica),
                 };
                 is_removed.then_some(Step::Decide)
             }
@@ -146,7 +147,7 @@ impl<M: Machines> Groups<M> {
 
     /// Persists the decision to destroy these claimed members, and asks their nodes to stop.
     pub(super) fn discard(&self, claims: &[&Claim<M>]) -> Result<(), Error> {
-        let mut facts = Vec::new();
+        let mut journal_entries = Vec::new();
         let mut members = Vec::new();
         for claim in claims {
             let kept = self
@@ -157,14 +158,15 @@ impl<M: Machines> Groups<M> {
                 .map(|entry| entry.group);
             let Some(group @ GroupMember { id, member }) = kept else { continue };
             if !self.is_leaving(id) {
-                facts.push(Kind::Leaving(member).about(id, claim.cluster_id().unwrap_or(0)));
+                journal_entries
+                    .push(Kind::Leaving(member).about(id, claim.cluster_id().unwrap_or(0)));
             }
-            facts.extend(self.proof_to_keep(id));
-            facts.push(Kind::Discarded(member).about(id, 0));
+            journal_entries.extend(self.proof_to_keep(id));
+            journal_entries.push(Kind::Discarded(member).about(id, 0));
             members.push(group);
         }
 
-        self.engine.guard.record.add_durably(facts)?;
+        self.engine.guard.record.add_durably(journal_entries)?;
         for group in members {
             self.stop_for_removal(group, Removal::Journaled);
         }
@@ -229,7 +231,7 @@ impl<M: Machines> Claim<M> {
         };
 
         let verdict = store.state().ok().as_ref().and_then(stored_verdict);
-        let must_be_saved = |verdict: &Verdict| verdict.remedy() == Remedy::SaveAndReplace;
+        let must_be_saved = |verdict: &DirectoryVerdict| verdict.remedy() == Remedy::SaveAndReplace;
         let Some(verdict) = verdict.filter(must_be_saved) else { return true };
         if node.is_some() {
             let group = GroupMember { id: self.id, member: store.member() };

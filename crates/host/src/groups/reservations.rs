@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use oarlock_host_core::members::GroupMember;
 
 use super::table::{Groups, State};
-use crate::peers::{Note, Subject};
+use crate::peers::{LifecycleKind, LifecycleMessage};
 use crate::{Error, Group, Machines, log};
 
 /// What became of a new member that was offered to this host.
@@ -66,15 +66,15 @@ impl<M: Machines> Groups<M> {
     pub(super) fn tell_of_split(&self, new: GroupMember, cluster: u64, peer: u64) {
         let proof = self.engine.guard.record.journal().proof_of_split(new.id, cluster);
         if proof.is_some() && peer != 0 {
-            let note = Note {
-                subject: Subject::Committed,
+            let lifecycle = LifecycleMessage {
+                kind: LifecycleKind::Committed,
                 group: new.id,
                 cluster,
                 history: 0,
                 from: new.member,
                 to: peer,
             };
-            self.engine.links.send_note_with(note, proof);
+            self.engine.links.send_lifecycle_with(lifecycle, proof);
         }
     }
 

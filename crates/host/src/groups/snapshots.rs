@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use oarlock_host_core::members::{GroupMember, generation_of};
-use oarlock_raftnode::wal::snapshot::Options;
-use oarlock_raftnode::wal::vfs::Vfs;
-use oarlock_raftnode::{
-    SnapshotError, SnapshotFiles, SnapshotId, SnapshotSink, SnapshotSource, SnapshotStore,
+use oarlock_raftnode::SnapshotId;
+use oarlock_raftnode::storage::{
+    SnapshotError, SnapshotFiles, SnapshotSink, SnapshotSource, SnapshotStore,
 };
+use oarlock_raftnode::wal::Vfs;
+use oarlock_raftnode::wal::snapshot::{Options, Place};
 use parking_lot::Mutex;
 
 #[derive(Clone, Debug)]
@@ -47,19 +48,22 @@ impl SnapshotDirs {
 struct LazyFiles {
     dir: PathBuf,
     vfs: Arc<dyn Vfs>,
-    files: Mutex<Option<SnapshotFiles>>,
+    /// The store, and the place of the directory that holds all members' stores.
+    files: Mutex<Option<(SnapshotFiles, Place)>>,
 }
 
 impl LazyFiles {
     fn files(&self) -> Result<SnapshotFiles, SnapshotError> {
         let mut files = self.files.lock();
-        if let Some(files) = &*files {
+        if let Some((files, _)) = &*files {
             return Ok(files.clone());
         }
 
         let opened = SnapshotFiles::open_with(&self.dir, Options::new().vfs(Arc::clone(&self.vfs)));
         let opened = opened.map_err(|error| SnapshotError::Other(error.into()))?;
-        Ok(files.insert(opened).clone())
+        let root = Place::of(&*self.vfs, self.dir.parent().unwrap_or(&self.dir));
+        *files = Some((opened.clone(), root));
+        Ok(opened)
     }
 
     /// `None` if there is no directory.
@@ -72,6 +76,9 @@ impl LazyFiles {
 
 impl SnapshotStore for LazyFiles {
     fn create(&self, id: SnapshotId) -> Result<Box<dyn SnapshotSink>, SnapshotError> {
+        if let Some((_, root)) = &*self.files.lock() {
+            root.restore(&*self.vfs).map_err(|error| SnapshotError::Other(error.into()))?;
+        }
         self.files()?.create(id)
     }
 

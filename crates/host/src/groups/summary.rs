@@ -3,14 +3,15 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use oarlock_host_core::members::host_of;
-use oarlock_raftnode::{NodeEnd, NodeHandle, Role};
+use oarlock_raftnode::status::Role;
+use oarlock_raftnode::{NodeEnd, NodeHandle};
 
 use super::table::Groups;
 use crate::run::Replica;
 use crate::{Error, GroupStatus, HostStatus, Machines};
 
 /// The other voters that follow this leader, and are not stuck.
-pub(super) fn sound_followers<R: Send + 'static>(
+pub(super) fn healthy_followers<R: Send + 'static>(
     node: &NodeHandle<R>,
     replica: &Replica,
 ) -> Vec<u64> {
@@ -32,7 +33,7 @@ pub(super) fn missing_voters<R: Send + 'static>(
     }
 
     let has_ended = node.end().is_some() || node.vitals().is_quarantined;
-    let followers = (node.vitals().role == Role::Leader).then(|| sound_followers(node, replica));
+    let followers = (node.vitals().role == Role::Leader).then(|| healthy_followers(node, replica));
     let serves = |voter: u64| match &followers {
         _ if has_ended => voter != own, // an ended member hears nothing of the others
         _ if voter == own => true,

@@ -15,8 +15,10 @@ use oarlock_host_core::messages::{
 };
 use oarlock_host_core::origin::Origin;
 use oarlock_raftnode::bootstrap::{Boot, Standalone, boot};
+use oarlock_raftnode::error::WaitError;
 use oarlock_raftnode::membership::{ChangeRequest, UncommittedTail};
-use oarlock_raftnode::{NodeEnd, NodeHandle, Pending, Role, StateMachine, Status, WaitError};
+use oarlock_raftnode::status::{Role, Status};
+use oarlock_raftnode::{NodeEnd, NodeHandle, Pending, StateMachine};
 use prost::Message;
 
 use super::boot::Booted;
@@ -33,7 +35,7 @@ const CACHE_TIME: Duration = Duration::from_secs(60);
 /// A rescue keeps the cluster id, because replayed splits and repeated calls of `create` depend on that id. Old members
 /// are fenced off by their host ids, their member ids and the new history id.
 pub(super) const RESCUE: Standalone =
-    Standalone { tail: UncommittedTail::Keep, keep_cluster_id: true, again: true };
+    Standalone { tail: UncommittedTail::Keep, keep_cluster_id: true, again: true, applied: None };
 
 /// The state of the rescue call in which this host participates.
 #[derive(Default)]
@@ -150,8 +152,8 @@ impl ServedCall {
                 Action::Probe => {
                     removed.extend(groups.last_removed(group.id).map(|member| (group.id, member)));
                 }
-                Action::Bury => {
-                    removed.extend(groups.bury(group)?.map(|member| (group.id, member)));
+                Action::Tombstone => {
+                    removed.extend(groups.add_tombstone(group)?.map(|member| (group.id, member)));
                 }
                 Action::Hold => {
                     self.stopping.extend(groups.ask_to_stop(group).map(|replica| (group, replica)));
@@ -347,19 +349,19 @@ impl<M: Machines> Groups<M> {
 
     /// Writes a tombstone for a founder that is not here, so that it never starts. Returns the same as
     /// [`last_removed`](Self::last_removed).
-    fn bury(self: &Arc<Self>, founder: GroupMember) -> Result<Option<u64>, Error> {
+    fn add_tombstone(self: &Arc<Self>, founder: GroupMember) -> Result<Option<u64>, Error> {
         let Some(claim) = self.try_claim(founder.id) else { return Ok(None) };
-        let mut buried = 0;
+        let mut tombstoned = 0;
         if !self.table.read().contains_key(&founder.id) {
             match claim.empty_log(founder.member).map(drop) {
                 Ok(()) => self.engine.log.remove_group(founder.id)?,
                 Err(Error::Removed { .. }) => self.engine.log.sync()?,
                 Err(error) => return Err(error),
             }
-            buried = founder.member;
+            tombstoned = founder.member;
         }
         drop(claim);
-        Ok(self.last_removed(founder.id).map(|last| last.max(buried)))
+        Ok(self.last_removed(founder.id).map(|last| last.max(tombstoned)))
     }
 
     /// The origin of a group. It is reported even if the member is busy or unreadable, because the decision about the
@@ -408,14 +410,8 @@ impl<M: Machines> Claim<M> {
             // A state machine whose own data is ahead of its log would skip the entries of the rescue.
             self.guarded(|| {
                 let machine = self.groups.machines.open(group.into())?;
-                if machine.keeps_own_data() {
-                    Ok(Boot::StandaloneWithData {
-                        rescue: RESCUE,
-                        applied: machine.applied_index(),
-                    })
-                } else {
-                    Ok(Boot::Standalone(RESCUE))
-                }
+                let applied = machine.keeps_own_data().then(|| machine.applied_index());
+                Ok(Boot::Standalone(Standalone { applied, ..RESCUE }))
             })?
         } else {
             Boot::Restart

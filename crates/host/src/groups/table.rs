@@ -7,15 +7,16 @@ use std::time::{Duration, Instant};
 
 use oarlock_host_core::members::GroupMember;
 use oarlock_host_core::origin::Origin;
+use oarlock_raftnode::transport::PeerError;
 use oarlock_raftnode::{Config, NodeHandle};
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use super::leavers::Leavers;
 use super::pending_deletions::Deletions;
+use super::periodic_work::PeriodicWork;
 use super::rescues::Rescues;
 use super::snapshots::SnapshotDirs;
 use super::summary::missing_voters;
-use super::upkeep::Upkeep;
 use crate::engine::Engine;
 use crate::machines::Output;
 use crate::run::Replica;
@@ -89,7 +90,7 @@ pub(crate) struct Groups<M: Machines> {
     /// Whether startup has finished reopening the members stored in the log.
     pub(super) has_reopened: AtomicBool,
     /// `None` once the host stops.
-    pub(super) upkeep: Mutex<Option<Upkeep<Output<M>>>>,
+    pub(super) periodic_work: Mutex<Option<PeriodicWork<Output<M>>>>,
     /// The members for which the host's record has a reservation.
     pub(super) reserved: Mutex<BTreeSet<GroupMember>>,
     /// The members that are removed, and still run. Locked after the table.
@@ -121,7 +122,7 @@ impl<M: Machines> Drop for Claim<M> {
 
 impl<M: Machines> Groups<M> {
     pub(crate) fn new(engine: Engine, machines: M, settings: Settings) -> Arc<Self> {
-        let upkeep = Mutex::new(Some(Upkeep::new((engine.scheduler.clock)())));
+        let periodic_work = Mutex::new(Some(PeriodicWork::new((engine.scheduler.clock)())));
         Arc::new(Self {
             engine,
             machines,
@@ -133,7 +134,7 @@ impl<M: Machines> Groups<M> {
             is_stopping: AtomicBool::new(false),
             deferrals: AtomicU64::new(0),
             has_reopened: AtomicBool::new(false),
-            upkeep,
+            periodic_work,
             reserved: Mutex::default(),
             rescues: Rescues::default(),
             leavers: RwLock::default(),
@@ -149,9 +150,15 @@ impl<M: Machines> Groups<M> {
     pub(super) fn recall_hosts(&self) -> Result<(), Error> {
         let listed = self.listed.get_or_init(|| self.engine.links.urls());
         for (host, url) in self.engine.guard.record.added_hosts(listed)? {
-            if let Err(error) = self.engine.add_host(host, &url) {
-                let own = self.engine.guard.host;
-                log::warn!("host {own} cannot dial host {host} at {url} any more: {error:?}");
+            match self.engine.add_host(host, &url) {
+                Ok(()) => {}
+                // No later start could dial this URL either, and only a running host can replace it.
+                Err(error @ Error::Url(PeerError::BadUrl { .. })) => {
+                    let own = self.engine.guard.host;
+                    log::warn!("host {own} cannot dial host {host} at {url} any more: {error:?}");
+                }
+                // The host would count as removed, which ends the waits of removed members (H13).
+                Err(error) => return Err(error),
             }
         }
         Ok(())
@@ -346,9 +353,9 @@ impl<M: Machines> Groups<M> {
         drop(self.claims.lock()); // a caller of `claim` has now seen the flag, or waits on the condvar
         self.claim_ended.notify_all();
 
-        let upkeep = self.upkeep.lock().take();
+        let periodic_work = self.periodic_work.lock().take();
         let calls = self.calls.lock().take();
-        drop((upkeep, calls)); // answers the callers that wait
+        drop((periodic_work, calls)); // answers the callers that wait
         self.rescues.abandon();
 
         let started = self.started().into_iter();

@@ -6,17 +6,17 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
+use oarlock_raftnode::MetricsPage;
 use oarlock_raftnode::prometheus::core::{Collector, Desc};
 use oarlock_raftnode::prometheus::proto::MetricFamily;
-use oarlock_raftnode::prometheus::{Registry, TextEncoder};
 
 use self::page::{Labels, Nodes, Reading, page, sync_histogram};
 use crate::groups::Groups;
-use crate::meters::add_counts;
 use crate::{Error, Host, Machines, host_of};
 
 /// The metrics of a host, from [`Host::metrics`]. `to_string` gives their present values in Prometheus's text format,
-/// and a [`Registry`] takes them as a [`Collector`], even beside the metrics of other hosts and of nodes.
+/// and a [`Registry`](oarlock_raftnode::prometheus::Registry) takes them as a [`Collector`], even beside the metrics of
+/// other hosts and of nodes.
 ///
 /// [The list](https://github.com/oarlock-rs/oarlock/blob/main/docs/operate/metrics.md#a-host) has no series for a single group;
 /// [`Host::status`] names the groups that need attention. Collecting visits every group, and wakes none. This value
@@ -60,7 +60,7 @@ fn read<M: Machines>(groups: &Groups<M>, labels: &Labels, stuck_threads: usize) 
     // Read the sums of the stopped nodes first, so that a node that stops meanwhile is not counted twice.
     let mut nodes = Nodes { counts: *meters.retired.lock(), ..Nodes::default() };
     for node in groups.nodes() {
-        add_counts(&mut nodes.counts, &node.stats());
+        nodes.counts.merge(&node.stats(), u64::saturating_add);
         if node.end().is_some() {
             continue; // the gauges of an ended node are outdated
         }
@@ -78,10 +78,11 @@ fn read<M: Machines>(groups: &Groups<M>, labels: &Labels, stuck_threads: usize) 
     }
 
     // A node that stops during this scan may go uncounted, and a counter that falls would be taken for a restart.
-    for (count, reported) in nodes.counts.iter_mut().zip(&mut *meters.reported.lock()) {
-        *reported = (*reported).max(*count);
-        *count = *reported;
-    }
+    nodes.counts = {
+        let mut reported = meters.reported.lock();
+        reported.merge(&nodes.counts, u64::max);
+        *reported
+    };
 
     Reading {
         status: groups.host_status(stuck_threads),
@@ -105,12 +106,7 @@ impl Collector for Metrics {
 
 impl fmt::Display for Metrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A registry sorts the series, and leaves out the metrics that have none, which the encoder refuses.
-        let registry = Registry::new();
-        let registered = registry.register(Box::new(self.clone()));
-        let text =
-            registered.and_then(|()| TextEncoder::new().encode_to_string(&registry.gather()));
-        f.write_str(&text.map_err(|_| fmt::Error)?)
+        MetricsPage::write(Box::new(self.clone()), f)
     }
 }
 

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use oarlock_raftnode::MetricsPage;
 use oarlock_raftnode::prometheus::core::Collector;
 use oarlock_raftnode::prometheus::{Histogram, HistogramOpts, exponential_buckets};
+use oarlock_raftnode::status::Stats;
 
 use crate::HostStatus;
-use crate::meters::{Counts, NODE_COUNTERS};
 
 const VALID: &str = "the names of metrics and labels, and the buckets, are constants";
 
@@ -27,7 +27,7 @@ pub(super) struct Reading {
 /// The values of all nodes together.
 #[derive(Default)]
 pub(super) struct Nodes {
-    pub(super) counts: Counts,
+    pub(super) counts: Stats,
     pub(super) pending: u64,
     /// The longest time, in seconds, for which a follower has accepted no entries, by the follower's host.
     pub(super) stuck: BTreeMap<u32, u64>,
@@ -96,11 +96,9 @@ fn nodes(
     page: &mut MetricsPage<'_>,
     Reading { status, nodes, log_bytes, has_failed, .. }: &Reading,
 ) {
-    for ((name, help, _), value) in NODE_COUNTERS.into_iter().zip(nodes.counts) {
-        page.counters(name, help, [], [([], value)]);
-    }
-    let help = "Syncs of the log: fewer than writes means that writers share them.";
-    page.counters("oarlock_log_syncs_total", help, [], [([], status.syncs)]);
+    let mut counts = nodes.counts;
+    counts.syncs = status.syncs; // the groups share them
+    page.events(&counts);
 
     let are_led = status.leaderless == 0 && !has_failed;
     for (name, help, value) in [

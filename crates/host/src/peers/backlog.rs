@@ -10,7 +10,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// The budget of a queue that has stalled.
 const MIN_BYTES: usize = 64 << 10;
 
-/// The bytes of all rows that have entered a lane, and of those that have left the transport's queue.
+/// The bytes of all messages that have entered a lane, and of those that have left the transport's queue.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Totals {
     pub(super) pushed: u64,
@@ -34,8 +34,8 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// Returns the budget that suits the link's rate. It shrinks only if a row has waited for a whole period, and grows
-    /// as soon as more has drained.
+    /// Returns the budget that suits the link's rate. It shrinks only if a message has waited for a whole period, and
+    /// grows as soon as more has drained.
     pub(super) fn tick(&mut self, now: Instant, totals: Totals, has_turns: bool) -> usize {
         self.totals = totals;
         self.had_turns |= has_turns;

@@ -7,23 +7,23 @@ use oarlock_raftnode::transport::{Envelope, Lane, QueueUsage, Shed};
 use prost::Message;
 
 use super::backlog::Totals;
-use super::row::Row;
+use super::message::HostMessage;
 use crate::log;
 
-/// A bundle is closed before it exceeds this many bytes or payloads. A larger row goes alone.
+/// A bundle is closed before it exceeds this many bytes or payloads. A larger message goes alone.
 const BUNDLE_BYTES: usize = 256 << 10;
 const BUNDLE_PAYLOADS: usize = 4096;
 
-/// The limit against which a row counts while it waits.
+/// The limit against which a message counts while it waits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Traffic {
-    /// Appends and inline snapshots. Leaders pause at the link's budget, so these rows are never dropped here.
+    /// Appends and inline snapshots. Leaders pause at the link's budget, so these messages are never dropped here.
     Replication,
-    /// All other rows. They are dropped if they alone exceed the size of the queue, and their senders repeat them.
+    /// All other messages. They are dropped if they alone exceed the size of the queue, and their senders repeat them.
     Other,
 }
 
-/// The bytes of a bundle's rows, by [`Traffic`].
+/// The bytes of a bundle's messages, by [`Traffic`].
 #[derive(Clone, Copy, Default)]
 struct Size {
     replication: usize,
@@ -44,10 +44,10 @@ pub(super) struct Bundles {
     /// The lengths of `head` and `payloads` in the last bundle. The next bundle is likely to reach them too.
     last_lens: (usize, usize),
     size: Size,
-    /// The highest [`Shed`] among the rows of the open bundle; `None` if the bundle has no rows.
+    /// The highest [`Shed`] among the messages of the open bundle; `None` if the bundle has no messages.
     shed: Option<Shed>,
-    /// The number of rows that the host's counter does not include yet.
-    pub(super) rows: u64,
+    /// The number of messages that the host's counter does not include yet.
+    pub(super) messages: u64,
     pub(super) totals: Totals,
 }
 
@@ -65,7 +65,7 @@ impl Bundles {
             last_lens: (0, 0),
             size: Size::default(),
             shed: None,
-            rows: 0,
+            messages: 0,
             totals: Totals::default(),
         }
     }
@@ -74,11 +74,11 @@ impl Bundles {
         self.shed.is_none() && self.closed.is_empty() && self.queued.is_empty()
     }
 
-    /// Adds a row to the open bundle. Returns its bytes, or 0 if it is dropped.
+    /// Adds a message to the open bundle. Returns its bytes, or 0 if it is dropped.
     pub(super) fn push(
         &mut self,
         (traffic, shed): (Traffic, Shed),
-        row: &Row,
+        message: &HostMessage,
         payloads: Vec<Bytes>,
         max_frame: usize,
     ) -> usize {
@@ -87,7 +87,7 @@ impl Bundles {
             return 0;
         }
 
-        let len = row.encoded_len();
+        let len = message.encoded_len();
         let bytes = len + payloads.iter().map(|payload| payload.len() + 4).sum::<usize>();
         if self.size.replication + self.size.other + bytes > BUNDLE_BYTES.min(max_frame / 2)
             || self.payloads.len() + payloads.len() > BUNDLE_PAYLOADS
@@ -100,10 +100,10 @@ impl Bundles {
             self.payloads.reserve(payloads);
         }
 
-        row.append_to(&mut self.head, len);
+        message.append_to(&mut self.head, len);
         self.payloads.extend(payloads);
         self.shed = self.shed.max(Some(shed));
-        self.rows += 1;
+        self.messages += 1;
         self.totals.pushed += bytes as u64;
         match traffic {
             Traffic::Replication => self.size.replication += bytes,
@@ -139,7 +139,7 @@ impl Bundles {
     }
 
     /// Takes the bundles that fit the transport's queue. While none fits, the open bundle keeps growing, so that small
-    /// rows need few envelopes.
+    /// messages need few envelopes.
     pub(super) fn take(&mut self, mut usage: QueueUsage) -> Vec<Envelope> {
         self.max_other_bytes = usage.max_bytes;
         let mut envelopes = Vec::new();

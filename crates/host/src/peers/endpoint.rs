@@ -1,8 +1,8 @@
-//! One member's [`Transport`]: its messages as rows, and its handshake with each other member (H1).
+//! One member's [`Transport`]: its messages to other hosts, and its handshake with each other member (H1).
 //!
-//! The handshake is the same as for a node with its own transport, so birth ids, rollbacks and levels are checked for
-//! each group. A row is accepted only if its session id matches the run ids of two members that have admitted each
-//! other.
+//! The handshake is the same as for a node with its own transport, so directory ids, rollbacks and levels are checked
+//! for each group. A message is accepted only if its session id matches the run ids of two members that have admitted
+//! each other.
 
 use std::io::Read;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
@@ -20,13 +20,13 @@ use oarlock_raftnode::transport::{
 };
 use parking_lot::{Mutex, RwLock};
 
-use super::beats::Timing;
 use super::descriptor::Descriptor;
+use super::heartbeats::Timing;
 use super::links::Links;
-use super::row::{Body, Greeting, Refused, Row};
+use super::message::{Body, Greeting, HostMessage, Refused};
 use super::send_budget::Ticket;
 use super::session::{Session, Sessions};
-use super::warm_up::Wakefulness;
+use super::warm_up::AtomicLeadership;
 use crate::log;
 use crate::queue::{Clock, MemberJobs};
 
@@ -65,16 +65,16 @@ pub(crate) struct Endpoint {
     pub(crate) jobs: MemberJobs,
     /// `None` before the node has started, and once it has stopped. Never called with a lock held.
     handler: RwLock<Option<Arc<dyn Handler>>>,
-    /// Whether `handler` is set. The router checks this flag for every row.
+    /// Whether `handler` is set. The router checks this flag for every message.
     is_running: AtomicBool,
     pub(super) sessions: Mutex<Sessions>,
     /// The turns to send appends that this member has or waits for, at most one for each follower.
     pub(super) tickets: Mutex<Vec<Arc<Ticket>>>,
-    /// These two track changes to the sessions and the links: `upkeep` since [`maintain`](Self::maintain) last ran, and
-    /// `liveness` since the node last asked which peers are alive.
-    pub(crate) upkeep: Seen,
+    /// These two track changes to the sessions and the links: `periodic_work` since [`maintain`](Self::maintain) last
+    /// ran, and `liveness` since the node last asked which peers are alive.
+    pub(crate) periodic_work: Seen,
     pub(crate) liveness: Seen,
-    pub(super) wakefulness: Wakefulness,
+    pub(super) leadership: AtomicLeadership,
     pub(super) is_paused: AtomicBool,
     /// Whether the member is removed, and needs a majority to learn which of its entries are committed (H13).
     pub(crate) needs_votes: AtomicBool,
@@ -101,7 +101,7 @@ impl Endpoint {
 
     /// Notes that a session has changed, so that the next pass looks at it.
     pub(super) fn touch(&self) {
-        self.upkeep.0.store(0, SeqCst);
+        self.periodic_work.0.store(0, SeqCst);
         self.liveness.0.store(0, SeqCst);
     }
 
@@ -126,9 +126,9 @@ impl Endpoint {
             is_running: AtomicBool::new(false),
             sessions: Mutex::default(),
             tickets: Mutex::default(),
-            upkeep: Seen::default(),
+            periodic_work: Seen::default(),
             liveness: Seen::default(),
-            wakefulness: Wakefulness::default(),
+            leadership: AtomicLeadership::default(),
             is_paused: AtomicBool::new(false),
             needs_votes: AtomicBool::new(false),
             removed_by: AtomicU64::new(0),
@@ -177,16 +177,16 @@ impl Endpoint {
         self.handler.read().clone().filter(|_| !self.is_paused.load(Relaxed))
     }
 
-    pub(super) fn row(&self, to: u64, session: u64, body: Body) -> Row {
+    pub(super) fn message(&self, to: u64, session: u64, body: Body) -> HostMessage {
         let from = generation_of(self.member());
         let to = generation_of(to);
-        Row { group: self.group, from, to, session, payloads: 0, body: Some(body) }
+        HostMessage { group: self.group, from, to, session, payloads: 0, body: Some(body) }
     }
 
-    /// Sends a control row, which carries no message of the node.
-    pub(super) fn send_row(&self, to: u64, session: u64, body: Body) {
-        let row = self.row(to, session, body);
-        self.links.push(host_of(to), (Lane::Message, Shed::Normal), &row, Vec::new());
+    /// Sends a control message, which carries none of the node.
+    pub(super) fn send_message(&self, to: u64, session: u64, body: Body) {
+        let message = self.message(to, session, body);
+        self.links.push(host_of(to), (Lane::Message, Shed::Normal), &message, Vec::new());
         self.links.flush_unless_delayed();
     }
 
@@ -217,7 +217,7 @@ impl Endpoint {
         }
     }
 
-    /// The session id for a row to `member`. If there is no session, the row counts as lost.
+    /// The session id for a message to `member`. If there is no session, the message counts as lost.
     pub(super) fn session_to(&self, member: u64) -> Option<u64> {
         let admitted = self.admitted(member);
         if admitted.is_some() {
@@ -229,14 +229,14 @@ impl Endpoint {
             std::mem::replace(&mut session.needs_hello, true)
         });
         if needed_hello == Some(false) {
-            self.wake(); // the writer thread also sends rows, and no pass follows its sends
+            self.wake(); // the writer thread also sends messages, and no pass follows its sends
         }
         None
     }
 
-    /// Whether a row from `member` belongs to the present session. If not, the next pass begins a handshake.
-    pub(super) fn is_admitted(&self, member: u64, row_session: u64) -> bool {
-        let is_admitted = self.admitted(member) == Some(row_session);
+    /// Whether a message from `member` belongs to the present session. If not, the next pass begins a handshake.
+    pub(super) fn is_admitted(&self, member: u64, message_session: u64) -> bool {
+        let is_admitted = self.admitted(member) == Some(message_session);
         if !is_admitted && self.links.contains(host_of(member)) {
             self.with_session(member, |session| session.needs_hello = true);
         }
@@ -290,7 +290,7 @@ impl Endpoint {
         for member in greeted {
             let mut greeting = self.greeting(&*handler, member);
             self.invite(&*handler, member, &mut greeting);
-            self.send_row(member, self.run, Body::Hello(greeting));
+            self.send_message(member, self.run, Body::Hello(greeting));
         }
         for member in lost {
             handler.unreachable(member);
@@ -324,10 +324,10 @@ impl Endpoint {
         self.owner.upgrade().map(|owner| Box::new(owner.proof()))
     }
 
-    /// Whether the member may discard its log: it has applied the entries that `proof` covers, or is in quarantine. An
-    /// earlier release sends no proof, and the result is then `true` (H13).
-    pub(super) fn catch_up(&self, proof: Option<&Proof>) -> bool {
-        self.owner.upgrade().zip(proof).is_none_or(|(owner, proof)| owner.catch_up(proof))
+    /// Whether the member may discard its log: it has applied the entries that `proof` covers, or is in quarantine
+    /// (H13).
+    pub(super) fn catch_up(&self, proof: &Proof) -> bool {
+        self.owner.upgrade().is_none_or(|owner| owner.catch_up(proof))
     }
 
     /// Repeats the invitation of `member` soon, because its host has deferred it.
@@ -341,7 +341,7 @@ impl Endpoint {
     /// Asks all linked hosts whether this member was removed, because it may know none of the present members.
     pub(crate) fn query_removal(&self) {
         for host in self.links.linked().into_iter().filter(|_| !self.is_paused.load(Relaxed)) {
-            self.send_row(host.into(), self.run, Body::RemovalQuery(self.identity.cluster));
+            self.send_message(host.into(), self.run, Body::RemovalQuery(self.identity.cluster));
         }
     }
 
@@ -373,7 +373,7 @@ impl Endpoint {
             refused.history = self.history().map_or(0, |history| history.id);
             refused.proof = self.proof();
         }
-        self.send_row(member, run, Body::Refused(refused));
+        self.send_message(member, run, Body::Refused(refused));
     }
 
     /// Decodes a refusal. A removal counts only within its own history, because a group that was bootstrapped twice
@@ -440,42 +440,45 @@ impl Endpoint {
         handler.refused(from, &refusal);
     }
 
-    /// Handles a row from the member `from`.
+    /// Handles a message from the member `from`.
     pub(super) fn receive(
         &self,
         from: u64,
         lane: Lane,
-        row: Row,
+        message: HostMessage,
         payloads: Vec<Bytes>,
     ) -> Result<(), FrameFault> {
         let Some(handler) = self.handler() else { return Ok(()) };
-        let Some(body) = row.body else { return Ok(()) };
+        let Some(body) = message.body else { return Ok(()) };
 
         match body {
             Body::Hello(greeting) => {
                 if let Some(session) = self.admit(&*handler, from, *greeting) {
-                    self.send_row(from, session, Body::Welcome(self.greeting(&*handler, from)));
+                    self.send_message(from, session, Body::Welcome(self.greeting(&*handler, from)));
                 }
             }
-            Body::Welcome(greeting) if row.session == self.run ^ greeting.run => {
+            Body::Welcome(greeting) if message.session == self.run ^ greeting.run => {
                 self.admit(&*handler, from, *greeting);
             }
-            Body::Refused(refused) if row.session == self.run => {
-                if !self.catch_up(refused.proof.as_deref()) {
+            Body::Refused(refused) if message.session == self.run => {
+                let proof = refused.proof.as_deref();
+                if refused.is_removed && !proof.is_some_and(|proof| self.catch_up(proof)) {
                     return Ok(()); // the next hello or removal query is refused again
                 }
                 self.take_refusal(&*handler, from, refused);
             }
             Body::Welcome(_) | Body::Refused(_) => {} // for an earlier run
-            Body::Beat(_)
+            Body::HostHeartbeat(_)
             | Body::RemovalQuery(_)
-            | Body::Note(_)
+            | Body::LifecycleMessage(_)
             | Body::Rescue(_)
             | Body::Transfer(_) => {} // the router handles these
-            _ if !self.is_admitted(from, row.session) => {}
+            _ if !self.is_admitted(from, message.session) => {}
             Body::Absent(()) => self.end_session(from),
             Body::Message(head) => return handler.receive(from, lane, head, payloads),
-            Body::Snapshot(snapshot) => self.store_inline(from, row.session, snapshot, payloads),
+            Body::Snapshot(snapshot) => {
+                self.store_inline(from, message.session, snapshot, payloads);
+            }
             Body::SnapshotOutcome(outcome) => self.snapshot_ended(from, outcome),
         }
 
@@ -491,14 +494,14 @@ impl Transport for Endpoint {
         }
         for Envelope { to, lane, label, shed, head, payloads } in envelopes {
             let Some(session) = self.session_to(to) else { continue };
-            let row = Row {
+            let message = HostMessage {
                 payloads: payloads.len() as u32,
-                ..self.row(to, session, Body::Message(head))
+                ..self.message(to, session, Body::Message(head))
             };
             if label == APPEND_LABEL {
-                self.links.push_replication(host_of(to), &row, payloads);
+                self.links.push_replication(host_of(to), &message, payloads);
             } else {
-                self.links.push(host_of(to), (lane, shed), &row, payloads);
+                self.links.push(host_of(to), (lane, shed), &message, payloads);
             }
         }
         self.links.flush_unless_delayed();

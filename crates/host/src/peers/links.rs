@@ -14,10 +14,10 @@ use oarlock_raftnode::transport::{
 use parking_lot::{Mutex, RwLock};
 
 use super::backlog::Backlog;
-use super::beats::{Beats, Health, Timing};
 use super::bundles::{Bundles, Traffic};
 use super::catalog::Catalog;
-use super::row::{Body, Row};
+use super::heartbeats::{Health, HostHeartbeats, Timing};
+use super::message::{Body, HostMessage};
 use super::send_budget::SendBudget;
 use crate::log;
 use crate::permits::Permits;
@@ -25,8 +25,8 @@ use crate::queue::Jobs;
 
 /// Stands for a queue that takes every bundle at once.
 const UNLIMITED: QueueUsage = QueueUsage::new(usize::MAX, usize::MAX);
-/// An upper bound on the bytes that a row adds to a message.
-const ROW_OVERHEAD: usize = 64;
+/// An upper bound on the bytes that a host adds to a message of a node.
+const MESSAGE_OVERHEAD: usize = 64;
 
 pub(crate) struct Links {
     pub(crate) transport: Arc<dyn Transport>,
@@ -47,7 +47,7 @@ pub(crate) struct Links {
 
 /// The link to another host.
 pub(super) struct Link {
-    pub(super) beats: Beats,
+    pub(super) heartbeats: HostHeartbeats,
     /// Each snapshot that is being taken for the host, or sent to it, holds a permit.
     pub(super) snapshot_slots: Permits,
     /// The highest start number with which the other host was admitted.
@@ -67,7 +67,7 @@ pub(super) struct Link {
 impl Link {
     fn new(host: u32, id: u64) -> Arc<Self> {
         Arc::new(Self {
-            beats: Beats::new(id),
+            heartbeats: HostHeartbeats::new(id),
             snapshot_slots: Permits::default(),
             start: AtomicU64::new(0),
             questions: Arc::default(),
@@ -84,7 +84,7 @@ impl Link {
 
 pub(super) type OutgoingSnapshot = (SnapshotEnvelope, Box<dyn Read + Send>, SnapshotDone);
 
-/// A guard that delays flushes, so that rows share bundles. Dropping any such guard flushes all rows.
+/// A guard that delays flushes, so that messages share bundles. Dropping any such guard flushes all messages.
 pub(crate) struct FlushDelay<'a>(&'a Links);
 
 impl Drop for FlushDelay<'_> {
@@ -175,7 +175,7 @@ impl Links {
 
     /// The largest message of a node that fits a frame.
     pub(crate) fn max_message(&self) -> usize {
-        self.transport.max_frame().saturating_sub(ROW_OVERHEAD)
+        self.transport.max_frame().saturating_sub(MESSAGE_OVERHEAD)
     }
 
     /// Whether anything answers at the URL of `host`, even with a refusal. May block for some seconds.
@@ -184,8 +184,8 @@ impl Links {
     }
 
     pub(crate) fn send_rescue_message(&self, host: u32, message: Bytes) {
-        let row = Row { body: Some(Body::Rescue(message)), ..Row::default() };
-        self.push(host, (Lane::Append, Shed::Normal), &row, Vec::new());
+        let message = HostMessage { body: Some(Body::Rescue(message)), ..HostMessage::default() };
+        self.push(host, (Lane::Append, Shed::Normal), &message, Vec::new());
         self.flush_unless_delayed();
     }
 
@@ -203,28 +203,28 @@ impl Links {
         self.hosts.read_recursive().get(&host).map(read)
     }
 
-    /// The hosts that answer this one's beats.
+    /// The hosts that answer this one's heartbeats.
     pub(crate) fn linked(&self) -> Vec<u32> {
         self.hosts
             .read()
             .iter()
-            .filter(|(_, link)| link.beats.is_up())
+            .filter(|(_, link)| link.heartbeats.is_up())
             .map(|(host, _)| *host)
             .collect()
     }
 
     /// Whether a host reports that its disk is slow.
     pub(crate) fn is_slow(&self, host: u32) -> bool {
-        self.read(host, |link| link.beats.is_peer_slow()) == Some(true)
+        self.read(host, |link| link.heartbeats.is_peer_slow()) == Some(true)
     }
 
-    /// Ends the links that have been silent for too long, and sends the beats that are due. Also flushes, because
+    /// Ends the links that have been silent for too long, and sends the heartbeats that are due. Also flushes, because
     /// a transport does not announce that its queue has room again.
-    pub(crate) fn beat(&self, now: Instant, health: Health) {
-        let mut beats = Vec::new();
+    pub(crate) fn heartbeat(&self, now: Instant, health: Health) {
+        let mut heartbeats = Vec::new();
         let hosts = self.hosts.read().clone(); // `poll` waits for notice delivery, which also locks `hosts`
         for (host, link) in hosts {
-            if link.beats.tick(now, self.timing, health) {
+            if link.heartbeats.tick(now, self.timing, health) {
                 log::warn!(
                     "host {host} has not answered for an election timeout, or this host has stalled; the groups go on \
                      without that link"
@@ -232,19 +232,22 @@ impl Links {
                 self.change(host);
             }
 
-            if link.beats.is_heard() {
+            if link.heartbeats.is_heard() {
                 link.questions.note_heard(now);
             }
             link.budget.expire_turns(now, self.timing.election_timeout());
             self.measure_backlog(host, &link, now);
-            let beat = link.beats.poll(self.transport.max_frame() / 2);
-            beats.extend(beat.map(|beat| (host, beat)));
+            let heartbeat = link.heartbeats.poll(self.transport.max_frame() / 2);
+            heartbeats.extend(heartbeat.map(|heartbeat| (host, heartbeat)));
         }
 
-        let _delay = (!beats.is_empty()).then(|| self.delay_flush());
-        for (host, beat) in beats {
-            let row = Row { body: Some(Body::Beat(Box::new(beat))), ..Row::default() };
-            self.push(host, (Lane::Message, Shed::Last), &row, Vec::new());
+        let _delay = (!heartbeats.is_empty()).then(|| self.delay_flush());
+        for (host, heartbeat) in heartbeats {
+            let message = HostMessage {
+                body: Some(Body::HostHeartbeat(Box::new(heartbeat))),
+                ..HostMessage::default()
+            };
+            self.push(host, (Lane::Message, Shed::Last), &message, Vec::new());
         }
         self.flush_unless_delayed();
     }
@@ -261,27 +264,27 @@ impl Links {
         FlushDelay(self)
     }
 
-    /// Adds a row to the open bundle. Call [`flush_unless_delayed`](Self::flush_unless_delayed) after the last one.
+    /// Adds a message to the open bundle. Call [`flush_unless_delayed`](Self::flush_unless_delayed) after the last one.
     pub(super) fn push(
         &self,
         host: u32,
         (lane, shed): (Lane, Shed),
-        row: &Row,
+        message: &HostMessage,
         payloads: Vec<Bytes>,
     ) {
         let hosts = self.hosts.read();
         let Some(link) = hosts.get(&host) else { return };
         let mut bundles = link.lanes[lane as usize].lock();
-        bundles.push((Traffic::Other, shed), row, payloads, self.transport.max_frame());
+        bundles.push((Traffic::Other, shed), message, payloads, self.transport.max_frame());
     }
 
     /// As [`push`](Self::push), for an append or an inline snapshot, which counts against the link's budget.
-    pub(super) fn push_replication(&self, host: u32, row: &Row, payloads: Vec<Bytes>) {
+    pub(super) fn push_replication(&self, host: u32, message: &HostMessage, payloads: Vec<Bytes>) {
         let hosts = self.hosts.read();
         let Some(link) = hosts.get(&host) else { return };
         let mut bundles = link.lanes[Lane::Append as usize].lock();
         let class = (Traffic::Replication, Shed::Normal);
-        link.budget.spend(bundles.push(class, row, payloads, self.transport.max_frame()));
+        link.budget.spend(bundles.push(class, message, payloads, self.transport.max_frame()));
     }
 
     pub(super) fn flush_unless_delayed(&self) {
@@ -320,7 +323,7 @@ impl Links {
         link.budget.release(bundles.forget_sent(usage));
         let envelopes = bundles.take(usage);
         if !envelopes.is_empty() {
-            self.rows_sent.fetch_add(std::mem::take(&mut bundles.rows), Relaxed);
+            self.rows_sent.fetch_add(std::mem::take(&mut bundles.messages), Relaxed);
             self.bundles_sent.fetch_add(envelopes.len() as u64, Relaxed);
             self.transport.send(envelopes); // under the lock, which keeps the order
         }
@@ -369,7 +372,7 @@ impl Links {
         self.send_snapshot(link, next);
     }
 
-    /// Flushes the rows, stops the transport, and drops the links with their queued snapshots.
+    /// Flushes the messages, stops the transport, and drops the links with their queued snapshots.
     pub(crate) fn stop(&self) {
         self.flush();
         self.transport.stop();

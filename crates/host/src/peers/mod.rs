@@ -1,11 +1,11 @@
 //! Carries the messages of all groups over one transport. This module knows neither the log nor the threads.
 //!
-//! A node sends through its [`Endpoint`], which makes a `row` of each message. The [`Links`] put rows into bundles, and
-//! the [`Router`] of the other host passes them to the endpoint there.
+//! A node sends through its [`Endpoint`], which makes a `HostMessage` of each message. The [`Links`] put messages into
+//! bundles, and the [`Router`] of the other host passes them to the endpoint there.
 
 mod backlog;
-mod beats;
-pub(crate) use beats::{Health, Timing};
+mod heartbeats;
+pub(crate) use heartbeats::{Health, Timing};
 
 mod bundles;
 mod catalog;
@@ -18,13 +18,13 @@ pub(crate) use endpoint::{Endpoint, Owner};
 mod links;
 pub(crate) use links::Links;
 
-mod notes;
-pub(crate) use notes::{Attachments, Note, Subject};
+mod lifecycle_messages;
+pub(crate) use lifecycle_messages::{Attachments, LifecycleKind, LifecycleMessage};
 
 mod router;
 pub(crate) use router::{HostGuard, Invitation, Router};
 
-mod row;
+mod message;
 mod send_budget;
 mod session;
 mod snapshots;

@@ -1,4 +1,4 @@
-//! The [`Handler`] of the host's transport: admits hosts, and passes rows to their members.
+//! The [`Handler`] of the host's transport: admits hosts, and passes messages to their members.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -17,17 +17,17 @@ use prost::Message;
 
 use super::catalog;
 use super::endpoint::Endpoint;
+use super::lifecycle_messages::{Attachments, LifecycleBody, LifecycleMessage};
 use super::links::Links;
-use super::notes::{Attachments, Note, NoteBody};
-use super::row::{Beat, Body, Row, unbundle};
+use super::message::{Body, HostHeartbeat, HostMessage, unbundle};
 use super::warm_up::WarmUp;
 
 /// The limits on the number and the size of queued invitations. An invitation beyond either limit is dropped, and its
 /// sender retries.
 const MAX_INVITATIONS: usize = 256;
 const MAX_INVITATION_BYTES: usize = 256 << 10;
-/// The maximum number of queued notes. Further ones are dropped, and their senders repeat them.
-const MAX_NOTES: usize = 32_768;
+/// The maximum number of queued lifecycle messages. Further ones are dropped, and their senders repeat them.
+const MAX_LIFECYCLE_MESSAGES: usize = 32_768;
 /// The maximum number of queued messages of rescues. Further ones are dropped, and their senders repeat them.
 const MAX_RESCUE_MESSAGES: usize = 1024;
 /// The maximum number of large snapshots that are received at a time.
@@ -56,7 +56,7 @@ pub(crate) struct Invitation {
     pub(crate) members: Bytes,
     pub(crate) descriptor: Bytes,
     pub(crate) origin: Origin,
-    /// The sender's proof of commit; `None` from an earlier release.
+    /// The sender's proof of commit; `None` if its member is stopping.
     pub(crate) proof: Option<Box<Proof>>,
     /// Whether the member is to start even if its group is deleted.
     pub(crate) needs_vote: bool,
@@ -74,7 +74,7 @@ pub(crate) struct Router {
     /// The endpoints, by group.
     pub(crate) endpoints: RwLock<BTreeMap<u64, Arc<Endpoint>>>,
     pub(crate) invitations: Mutex<BTreeMap<u64, Invitation>>,
-    pub(crate) notes: Mutex<Vec<(Note, Attachments)>>,
+    pub(crate) lifecycle_messages: Mutex<Vec<(LifecycleMessage, Attachments)>>,
     /// The requested leadership transfers, by group: the local leader's term, and the member that is to lead.
     pub(crate) transfers: Mutex<BTreeMap<u64, (u64, u64)>>,
     /// The received messages of rescues, each with its sending host.
@@ -99,7 +99,7 @@ impl Router {
             batch,
             endpoints: RwLock::default(),
             invitations: Mutex::default(),
-            notes: Mutex::default(),
+            lifecycle_messages: Mutex::default(),
             transfers: Mutex::default(),
             rescue_messages: Mutex::default(),
             unwoken: Mutex::default(),
@@ -139,7 +139,7 @@ impl Router {
                     *next = *group;
                     return true;
                 }
-                let is_affected = !endpoint.wakefulness.is_dormant()
+                let is_affected = !endpoint.leadership.is_dormant()
                     && endpoint.sessions.lock().keys().any(|member| host_of(*member) == *host);
                 if is_affected {
                     affected.push(Arc::clone(endpoint));
@@ -160,12 +160,12 @@ impl Router {
         });
     }
 
-    fn receive_beat(&self, from: u32, beat: &Beat) {
+    fn receive_heartbeat(&self, from: u32, heartbeat: &HostHeartbeat) {
         let Some(links) = self.links.upgrade() else { return };
         let Some(link) = links.get(from) else { return };
-        let has_changed = link.beats.receive(beat, |notice| {
+        let has_changed = link.heartbeats.receive(heartbeat, |notice| {
             if let Some(endpoint) = self.endpoint(notice.group, notice.to) {
-                endpoint.hear(member_id(from, notice.from), notice, beat.link);
+                endpoint.handle_notice(member_id(from, notice.from), notice, heartbeat.link);
             }
         });
         if has_changed {
@@ -173,17 +173,17 @@ impl Router {
         }
     }
 
-    fn receive_row(
+    fn receive_message(
         &self,
         from: u32,
         lane: Lane,
-        row: Row,
+        message: HostMessage,
         payloads: Vec<Bytes>,
     ) -> Result<(), FrameFault> {
-        let _scope = LogScope::new(self.host.into(), row.group).enter();
-        let sender = member_id(from, row.from);
-        match &row.body {
-            Some(Body::Beat(beat)) => self.receive_beat(from, beat),
+        let _scope = LogScope::new(self.host.into(), message.group).enter();
+        let sender = member_id(from, message.from);
+        match &message.body {
+            Some(Body::HostHeartbeat(heartbeat)) => self.receive_heartbeat(from, heartbeat),
             Some(Body::Rescue(message)) => {
                 let mut messages = self.rescue_messages.lock();
                 if messages.len() < MAX_RESCUE_MESSAGES {
@@ -191,51 +191,66 @@ impl Router {
                 }
             }
             Some(Body::RemovalQuery(cluster)) => {
-                let endpoint = self.endpoints.read().get(&row.group).cloned();
+                let endpoint = self.endpoints.read().get(&message.group).cloned();
                 if let Some(endpoint) = endpoint {
-                    endpoint.answer_removal_query(sender, *cluster, row.session);
+                    endpoint.answer_removal_query(sender, *cluster, message.session);
                 }
-                self.keep_note(from, &row, NoteBody { cluster: *cluster, ..NoteBody::default() });
+                self.keep_lifecycle(
+                    from,
+                    &message,
+                    LifecycleBody { cluster: *cluster, ..LifecycleBody::default() },
+                );
             }
-            Some(Body::Note(note)) => self.keep_note(from, &row, note.clone()),
+            Some(Body::LifecycleMessage(lifecycle)) => {
+                self.keep_lifecycle(from, &message, lifecycle.clone());
+            }
             Some(Body::Transfer(request)) => {
-                let endpoint = self.endpoint(row.group, row.to);
+                let endpoint = self.endpoint(message.group, message.to);
                 if let Some(endpoint) = endpoint {
-                    self.receive_transfer(&endpoint, sender, row.session, *request);
+                    self.receive_transfer(&endpoint, sender, message.session, *request);
                 }
             }
-            _ => match self.endpoint(row.group, row.to) {
-                Some(endpoint) => return endpoint.receive(sender, lane, row, payloads),
-                None => self.receive_unrouted(from, row),
+            _ => match self.endpoint(message.group, message.to) {
+                Some(endpoint) => return endpoint.receive(sender, lane, message, payloads),
+                None => self.receive_unrouted(from, message),
             },
         }
         Ok(())
     }
 
-    fn keep_note(&self, from: u32, row: &Row, body: NoteBody) {
-        let subject = body.subject();
-        let group = row.group;
-        let NoteBody { cluster, history, proof, hosts, .. } = body;
+    fn keep_lifecycle(&self, from: u32, message: &HostMessage, body: LifecycleBody) {
+        let kind = body.kind();
+        let group = message.group;
+        let LifecycleBody { cluster, history, proof, hosts, .. } = body;
         let attachments = Attachments { proof, hosts };
-        let from = member_id(from, row.from);
-        let to = member_id(self.host, row.to);
-        let mut notes = self.notes.lock();
-        if notes.len() < MAX_NOTES && group != 0 && attachments.is_bounded() {
-            notes.push((Note { subject, group, cluster, history, from, to }, attachments));
+        let from = member_id(from, message.from);
+        let to = member_id(self.host, message.to);
+        let mut lifecycle_messages = self.lifecycle_messages.lock();
+        if lifecycle_messages.len() < MAX_LIFECYCLE_MESSAGES
+            && group != 0
+            && attachments.is_bounded()
+        {
+            lifecycle_messages
+                .push((LifecycleMessage { kind, group, cluster, history, from, to }, attachments));
         }
     }
 
-    /// Handles a row from the host `from` for a member that does not run here.
-    fn receive_unrouted(&self, from: u32, row: Row) {
-        if let (Some(Body::Message(_)), Some(links)) = (&row.body, self.links.upgrade()) {
+    /// Handles a message from the host `from` for a member that does not run here.
+    fn receive_unrouted(&self, from: u32, message: HostMessage) {
+        if let (Some(Body::Message(_)), Some(links)) = (&message.body, self.links.upgrade()) {
             let body = Some(Body::Absent(()));
-            let answer = Row { from: row.to, to: row.from, payloads: 0, body, ..row };
+            let answer =
+                HostMessage { from: message.to, to: message.from, payloads: 0, body, ..message };
             links.push(from, (Lane::Message, Shed::First), &answer, Vec::new());
             return links.flush_unless_delayed();
         }
 
-        let Some(Body::Hello(greeting)) = &row.body else { return };
-        self.keep_note(from, &row, NoteBody { cluster: greeting.cluster, ..NoteBody::default() });
+        let Some(Body::Hello(greeting)) = &message.body else { return };
+        self.keep_lifecycle(
+            from,
+            &message,
+            LifecycleBody { cluster: greeting.cluster, ..LifecycleBody::default() },
+        );
         let origin = greeting.origin.as_deref().cloned().unwrap_or_default();
         let members = if origin.is_renamed { &greeting.renamed_members } else { &greeting.members };
 
@@ -245,15 +260,15 @@ impl Router {
             && invitations.len() < MAX_INVITATIONS
         {
             let invitation = Invitation {
-                from: member_id(from, row.from),
-                member: member_id(self.host, row.to),
+                from: member_id(from, message.from),
+                member: member_id(self.host, message.to),
                 members: Bytes::copy_from_slice(members),
                 descriptor: Bytes::copy_from_slice(&greeting.descriptor),
                 origin,
                 proof: greeting.proof.clone(),
                 needs_vote: greeting.needs_vote,
             };
-            invitations.insert(row.group, invitation);
+            invitations.insert(message.group, invitation);
         }
     }
 }
@@ -278,7 +293,7 @@ impl Handler for Router {
         link.start.fetch_max(start, Relaxed);
         link.questions.note_connection();
         links.touch();
-        link.beats.hasten();
+        link.heartbeats.hasten();
         Ok(())
     }
 
@@ -290,9 +305,9 @@ impl Handler for Router {
         payloads: Vec<Bytes>,
     ) -> Result<(), FrameFault> {
         let mut result = Ok(());
-        unbundle(head, payloads, |row, payloads| {
+        unbundle(head, payloads, |message, payloads| {
             // A faulty message of one group must not drop the messages of the others.
-            if let Err(fault) = self.receive_row(host(from), lane, row, payloads) {
+            if let Err(fault) = self.receive_message(host(from), lane, message, payloads) {
                 result = Err(fault);
             }
         })?;
@@ -329,20 +344,20 @@ impl Handler for Router {
             links.read(host(from), |link| link.questions.note_snapshot());
         }
 
-        let row =
-            Row::decode(head).map_err(|error| Refusal::Protocol { reason: error.to_string() })?;
-        let endpoint = self.endpoint(row.group, row.to).ok_or(Refusal::UnknownMember)?;
+        let message = HostMessage::decode(head)
+            .map_err(|error| Refusal::Protocol { reason: error.to_string() })?;
+        let endpoint = self.endpoint(message.group, message.to).ok_or(Refusal::UnknownMember)?;
         let _scope = endpoint.log_scope().enter();
-        let Some(Body::Snapshot(snapshot)) = row.body else {
+        let Some(Body::Snapshot(snapshot)) = message.body else {
             return Err(Refusal::Protocol { reason: "expected a snapshot".into() });
         };
 
         self.receiving
             .fetch_update(Relaxed, Relaxed, |taken| (taken < MAX_RECEIVING).then_some(taken + 1))
             .map_err(|_| Refusal::Busy)?;
-        let sender = member_id(host(from), row.from);
+        let sender = member_id(host(from), message.from);
         let stored = catch_unwind(AssertUnwindSafe(|| {
-            endpoint.store(sender, row.session, snapshot, len, content)
+            endpoint.store(sender, message.session, snapshot, len, content)
         }));
         self.receiving.fetch_sub(1, Relaxed);
         stored.unwrap_or_else(|_| Err(Refusal::rejected("the receiver has panicked")))

@@ -1,6 +1,6 @@
 //! The budget of unsent appends to one host, and the turns that groups take when it is used up (H28).
 //!
-//! A row counts until it leaves the transport's queue, whether it is sent or dropped. The budget does not wait for
+//! A message counts until it leaves the transport's queue, whether it is sent or dropped. The budget does not wait for
 //! acknowledgements, so a follower that never answers holds none of it, and a long round trip needs no larger one.
 
 use std::collections::VecDeque;
@@ -93,7 +93,7 @@ impl SendBudget {
         self.used.fetch_sub(bytes, Relaxed);
     }
 
-    /// Counts a row that a job is about to read.
+    /// Counts a message that a job is about to read.
     pub(super) fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
         self.spend(bytes);
         Charge { budget: Arc::clone(self), bytes }
@@ -196,9 +196,11 @@ mod tests {
         };
         let charge = budget.charge(TURN_BYTES);
         assert!(!has_turn(&first));
+
         drop(charge);
         assert!(has_turn(&first));
         assert!(!has_turn(&second));
+
         drop(first);
         assert!(has_turn(&second));
         let (now, timeout) = (Instant::now(), Duration::from_secs(1));

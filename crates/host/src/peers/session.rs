@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use oarlock_raftnode::transport::SnapshotDone;
 
-use super::beats::Timing;
+use super::heartbeats::Timing;
 use super::links::Link;
 use crate::permits::Permit;
 
@@ -22,12 +22,12 @@ const DEFERRED_DOUBLINGS: u32 = 2;
 pub(super) struct Sessions {
     /// The sessions are boxed, because a B-tree node allocates room for eleven values.
     all: BTreeMap<u64, Box<Session>>,
-    /// The last two results of [`handshake`](Self::handshake), which every row needs. Any mutable access to the
+    /// The last two results of [`handshake`](Self::handshake), which every message needs. Any mutable access to the
     /// sessions clears them, so they are never stale (H1).
     recent: [Option<Handshake>; 2],
 }
 
-/// The part of [`Admitted`] that a row needs.
+/// The part of [`Admitted`] that a message needs.
 #[derive(Clone, Copy)]
 pub(super) struct Handshake {
     member: u64,
@@ -74,7 +74,7 @@ pub(super) struct Session {
     admitted: Option<Admitted>,
     /// Whether the node has added this member as a peer.
     pub(super) is_peer: bool,
-    /// Whether a row was dropped because there was no session.
+    /// Whether a message was dropped because there was no session.
     pub(super) needs_hello: bool,
     /// Whether the member votes, as far as the node knows.
     pub(super) is_voter: bool,
@@ -118,7 +118,7 @@ struct LastGreeting {
 /// A completed handshake with one run of the other member.
 #[derive(Clone, Copy)]
 pub(super) struct Admitted {
-    /// The session id, which the session's rows carry.
+    /// The session id, which the session's messages carry.
     pub(super) session: u64,
     /// The start number of the other member's host. The handshake is valid only for that start.
     host_start: u64,
@@ -146,7 +146,8 @@ impl Session {
         self.admitted = Some(Admitted { session, host_start: link.start.load(Relaxed), since });
         self.needs_hello = false;
         self.was_refused = false;
-        self.last_greeting = Some(LastGreeting { at: now, repeats: 0, epoch: link.beats.epoch() });
+        self.last_greeting =
+            Some(LastGreeting { at: now, repeats: 0, epoch: link.heartbeats.epoch() });
     }
 
     /// Ends the session, because one side has refused the other, or the other member has stopped.
@@ -169,13 +170,13 @@ impl Session {
         timing: Timing,
     ) -> Option<Instant> {
         let is_needed = self.needs_hello || (self.is_peer && self.admitted(link).is_none());
-        if !is_needed || !link.beats.is_up() {
+        if !is_needed || !link.heartbeats.is_up() {
             return None;
         }
         let Some(last) = &mut self.last_greeting else { return Some(now) };
-        if last.epoch != link.beats.epoch() {
+        if last.epoch != link.heartbeats.epoch() {
             // Wait, because the members of a host that has just started send their hellos first.
-            *last = LastGreeting { at: now, repeats: 0, epoch: link.beats.epoch() };
+            *last = LastGreeting { at: now, repeats: 0, epoch: link.heartbeats.epoch() };
         }
         Some(last.at + timing.retry() * (2 << last.repeats.min(MAX_DOUBLINGS)))
     }
@@ -189,7 +190,8 @@ impl Session {
 
     pub(super) fn hello_sent(&mut self, link: &Link, now: Instant) {
         let repeats = self.last_greeting.map_or(0, |last| last.repeats.saturating_add(1));
-        self.last_greeting = Some(LastGreeting { at: now, repeats, epoch: link.beats.epoch() });
+        self.last_greeting =
+            Some(LastGreeting { at: now, repeats, epoch: link.heartbeats.epoch() });
         self.needs_hello = false;
     }
 

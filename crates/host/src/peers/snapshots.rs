@@ -1,5 +1,5 @@
 //! A member's snapshots. Large ones take turns on the transport's connection for snapshots. Small ones are sent inline,
-//! in one row each, so that they wait neither for a large one nor for a connection.
+//! in one message each, so that they wait neither for a large one nor for a connection.
 
 use std::io::{self, Read};
 use std::sync::atomic::Ordering::{AcqRel, Relaxed, Release};
@@ -18,13 +18,14 @@ use prost::Message;
 
 use super::endpoint::Endpoint;
 use super::links::Link;
-use super::row::{Body, Row, Snapshot, SnapshotOutcome};
+use super::message::{Body, HostMessage, Snapshot, SnapshotOutcome};
 use super::send_budget::MAX_BYTES;
 use super::session::{SentSnapshot, Session};
 
 /// The maximum bytes of an inline snapshot, with its head.
 const MAX_INLINE_BYTES: u64 = 64 << 10;
-/// How long the sender waits for the outcome of an inline snapshot on a quiet link. The row or its answer may be lost.
+/// How long the sender waits for the outcome of an inline snapshot on a quiet link. The message or its answer may be
+/// lost.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 /// The bytes that may have left the transport's queue without having arrived: Linux's largest send buffer by default.
 const SEND_BUFFER_BYTES: usize = 4 << 20;
@@ -50,11 +51,11 @@ impl SentSnapshot {
         }
     }
 
-    /// Extends the deadline if the row may still wait behind others (H28). Returns whether the deadline has passed.
+    /// Extends the deadline if the message may still wait behind others (H28). Returns whether the deadline has passed.
     pub(super) fn expire(&mut self, link: Option<&Link>, now: Instant) -> bool {
         if let Some(link) = link.filter(|link| link.losses.load(Relaxed) == self.losses) {
             let backlog = link.backlog.lock();
-            // While its content is read, a budget of appends or a round of snapshots may get ahead of the row.
+            // While its content is read, a budget of appends or a round of snapshots may get ahead of the message.
             let is_overtaken = backlog.answers > self.answers + 2 * SLOTS as u64
                 || backlog.totals.drained > self.pushed + (MAX_BYTES + SEND_BUFFER_BYTES) as u64;
             if let Some(busy_at) = backlog.busy_at.filter(|_| !is_overtaken) {
@@ -123,10 +124,11 @@ impl Endpoint {
         let index = decode_snapshot(head.clone())
             .map_or(0, |message| message.get_snapshot().get_metadata().index);
         let descriptor = self.descriptor.at(index);
-        let row = self.row(to, session, Body::Snapshot(Snapshot { number, head, descriptor }));
+        let message =
+            self.message(to, session, Body::Snapshot(Snapshot { number, head, descriptor }));
 
         if bytes > MAX_INLINE_BYTES.min(self.max_frame() as u64 / 2) {
-            let envelope = SnapshotEnvelope::new(host_of(to).into(), row.encode_to_vec(), len);
+            let envelope = SnapshotEnvelope::new(host_of(to).into(), message.encode_to_vec(), len);
             let is_for_voter =
                 self.sessions.lock().get(&to).is_some_and(|session| session.is_voter);
             return self.links.queue_snapshot(link, is_for_voter, (envelope, content, done));
@@ -148,8 +150,8 @@ impl Endpoint {
             if let Err(error) = content.take(len + 1).read_to_end(&mut read) {
                 return this.finish_snapshot(to, number, Err(SnapshotSendError::Content(error)));
             }
-            let row = Row { payloads: 1, ..row };
-            this.links.push_replication(host_of(to), &row, vec![read.into()]);
+            let message = HostMessage { payloads: 1, ..message };
+            this.links.push_replication(host_of(to), &message, vec![read.into()]);
             drop(charge);
             this.links.flush_unless_delayed();
         });
@@ -209,7 +211,7 @@ impl Endpoint {
 
     fn send_outcome(&self, to: u64, session: u64, number: u64, outcome: Result<(), Refusal>) {
         let refused = outcome.err().map(|refusal| (&refusal).into());
-        self.send_row(to, session, Body::SnapshotOutcome(SnapshotOutcome { number, refused }));
+        self.send_message(to, session, Body::SnapshotOutcome(SnapshotOutcome { number, refused }));
     }
 
     /// Passes a snapshot to the node, and blocks until the node has stored or refused it.
@@ -245,7 +247,7 @@ impl Endpoint {
         if let Ok((head, _)) = announced
             && let Some(history) = head.cluster.history().filter(|id| Some(*id) == self.history())
         {
-            self.catch_up(Some(&Proof::new(history.id, head.term_ends())));
+            self.catch_up(&Proof::new(history.id, head.term_ends()));
         }
     }
 }

@@ -10,17 +10,17 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use oarlock_host_core::members::{generation_of, host_of};
-use oarlock_raftnode::hosted::{Liveness, Standing};
+use oarlock_raftnode::hosted::{Liveness, LivenessInput};
 
 use super::endpoint::Endpoint;
-use super::row::Notice;
+use super::message::Notice;
 use super::session::{Announcement, Session};
 
 impl Endpoint {
     /// Announces changes of the node's term and leader to its peers. Returns which peers support the node, and which
     /// are silent.
-    pub(crate) fn support(&self, standing: &Standing<'_>) -> Liveness {
-        let Standing { term, leader, configuration, .. } = *standing;
+    pub(crate) fn support(&self, standing: &LivenessInput<'_>) -> Liveness {
+        let LivenessInput { term, leader, configuration, .. } = *standing;
         let mut liveness = Liveness::default();
         for (&member, session) in self.sessions.lock().iter_mut() {
             session.is_voter = configuration.voters().contains(&member);
@@ -39,23 +39,23 @@ impl Endpoint {
             let own = admitted.map(|admitted| Announcement {
                 session: admitted.session,
                 term,
-                link: link.beats.id,
+                link: link.heartbeats.id,
             });
             if session.announced != own {
                 session.announced = own;
-                link.beats.announce(self.notice(member, own));
+                link.heartbeats.announce(self.notice(member, own));
             }
 
-            if !link.beats.is_up() {
+            if !link.heartbeats.is_up() {
                 liveness.silent.push(member);
             } else if let Some(own) = own
-                && session.heard == Some(Announcement { link: link.beats.peer_id(), ..own })
+                && session.heard == Some(Announcement { link: link.heartbeats.peer_id(), ..own })
             {
                 liveness.supporters.push(member);
             }
         }
 
-        self.wakefulness.update(standing, &liveness.silent);
+        self.leadership.update(standing, &liveness.silent);
         liveness
     }
 
@@ -70,12 +70,17 @@ impl Endpoint {
     /// Withdraws the notice to `member`, whose session is being dropped.
     pub(super) fn withdraw(&self, member: u64, session: &Session) {
         if let Some(link) = session.announced.and_then(|_| self.links.get(host_of(member))) {
-            link.beats.announce(self.notice(member, None));
+            link.heartbeats.announce(self.notice(member, None));
         }
     }
 
     /// Handles a notice from the member `from`, which came over the other host's `link`.
-    pub(super) fn hear(&self, from: u64, &Notice { session, term, .. }: &Notice, link: u64) {
+    pub(super) fn handle_notice(
+        &self,
+        from: u64,
+        &Notice { session, term, .. }: &Notice,
+        link: u64,
+    ) {
         if term > 0 {
             self.with_session(from, |known| {
                 known.heard = Some(Announcement { session, term, link });
@@ -88,7 +93,7 @@ impl Endpoint {
 
     /// Whether `member` has a session with this endpoint, and the link to its host is up.
     pub(crate) fn reaches(&self, member: u64) -> bool {
-        let link = self.links.get(host_of(member)).filter(|link| link.beats.is_up());
+        let link = self.links.get(host_of(member)).filter(|link| link.heartbeats.is_up());
         link.is_some_and(|link| {
             self.sessions
                 .lock()

@@ -1,14 +1,14 @@
 //! Requests for a leadership transfer, which a voter sends to its leader (H23).
 
 use super::endpoint::Endpoint;
+use super::message::{Body, Transfer};
 use super::router::Router;
-use super::row::{Body, Transfer};
 
 impl Endpoint {
     /// Asks the `leader` of `term` to hand over to the member `to`. The request may be lost, and has no answer.
     pub(crate) fn request_transfer(&self, leader: u64, term: u64, to: u64) {
         if let Some(session) = self.session_to(leader) {
-            self.send_row(leader, session, Body::Transfer(Transfer { term, to }));
+            self.send_message(leader, session, Body::Transfer(Transfer { term, to }));
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use oarlock_raftnode::hosted::Standing;
+use oarlock_raftnode::hosted::LivenessInput;
 use oarlock_raftnode::membership::quorum;
 
 use super::endpoint::Endpoint;
@@ -28,10 +28,10 @@ enum Leadership {
 }
 
 #[derive(Default)]
-pub(super) struct Wakefulness(AtomicU8);
+pub(super) struct AtomicLeadership(AtomicU8);
 
-impl Wakefulness {
-    pub(super) fn update(&self, standing: &Standing<'_>, silent: &[u64]) {
+impl AtomicLeadership {
+    pub(super) fn update(&self, standing: &LivenessInput<'_>, silent: &[u64]) {
         // The outgoing half of a joint configuration is left out, which can only keep a member awake.
         let voters = standing.configuration.voters();
         let absent = silent.iter().filter(|id| voters.contains(id)).count();
@@ -60,7 +60,7 @@ impl Wakefulness {
 impl Endpoint {
     /// Wakes a dormant member ahead of the warm-up, because a caller or a peer needs it.
     pub(crate) fn wake_if_dormant(&self) {
-        if self.wakefulness.is_dormant() {
+        if self.leadership.is_dormant() {
             self.wake();
         }
     }
@@ -102,7 +102,7 @@ impl Router {
             now < *until
                 && endpoint
                     .upgrade()
-                    .is_some_and(|endpoint| endpoint.wakefulness.is(Leadership::Electing))
+                    .is_some_and(|endpoint| endpoint.leadership.is(Leadership::Electing))
         });
 
         let Some(first) = next.or_else(|| std::mem::take(is_due).then_some(0)) else { return };
@@ -110,12 +110,12 @@ impl Router {
         let endpoints = self.endpoints.read();
         let mut rest = endpoints.range(first..).map(|(_, endpoint)| endpoint);
         let dormant =
-            rest.by_ref().take(MAX_VISITS).filter(|endpoint| endpoint.wakefulness.is_dormant());
+            rest.by_ref().take(MAX_VISITS).filter(|endpoint| endpoint.leadership.is_dormant());
         let mut woken: Vec<_> = dormant.take(most).cloned().collect();
         *next = rest.next().map(|endpoint| endpoint.group);
 
         for endpoint in &woken {
-            endpoint.wakefulness.set(Leadership::Electing);
+            endpoint.leadership.set(Leadership::Electing);
         }
         electing.extend(woken.iter().map(|endpoint| (Arc::downgrade(endpoint), until)));
         drop((endpoints, warm_up));

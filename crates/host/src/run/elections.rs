@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use oarlock_host_core::members::shuffled;
-use oarlock_raftnode::hosted::{Standing, Work};
+use oarlock_raftnode::hosted::{LivenessInput, Work};
 use oarlock_raftnode::membership::quorum;
 use parking_lot::Mutex;
 
@@ -79,7 +79,7 @@ impl Elections {
 
 /// What a member without a leader can do.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Prospect {
+enum ElectionAction {
     Campaign,
     /// Ask whether the member was removed, because it reaches no majority or is not a voter.
     Query,
@@ -95,7 +95,7 @@ pub(super) enum Decision {
 /// One member's next attempt to find a leader.
 #[derive(Default)]
 pub(super) struct Candidacy {
-    next: Option<(Prospect, Instant)>,
+    next: Option<(ElectionAction, Instant)>,
     /// The member's term at the last call of `advance`.
     term: Option<u64>,
     /// The due time under which the member is queued for a slot.
@@ -123,7 +123,7 @@ impl Candidacy {
     pub(super) fn advance(
         &mut self,
         replica: &Arc<Replica>,
-        standing: &Standing<'_>,
+        standing: &LivenessInput<'_>,
         silent: &[u64],
     ) -> Decision {
         let is_new_term =
@@ -149,21 +149,21 @@ impl Candidacy {
             voters.contains(&own) || standing.configuration.voters_outgoing().contains(&own);
         // A campaign cannot succeed without the incoming voters. One that lacks only the outgoing ones is just lost.
         let is_reached = |&id: &u64| id == own || replica.endpoint.reaches(id);
-        let prospect = if is_voter && quorum::has_majority(voters, is_reached) {
-            Prospect::Campaign
+        let action = if is_voter && quorum::has_majority(voters, is_reached) {
+            ElectionAction::Campaign
         } else {
-            Prospect::Query
+            ElectionAction::Query
         };
 
         let now = (replica.scheduler.clock)();
         let timeout = timing.election_timeout();
         // Campaigns that follow each other faster than votes are synced would elect nobody.
         let attempt = timeout + ELECTION_ROUNDS * replica.scheduler.rounds.usual().min(2 * timeout);
-        let backs_off = is_voter && prospect == Prospect::Query;
-        let due = match self.next.filter(|(earlier, _)| *earlier == prospect && !is_new_term) {
+        let backs_off = is_voter && action == ElectionAction::Query;
+        let due = match self.next.filter(|(earlier, _)| *earlier == action && !is_new_term) {
             Some((_, due)) => due,
             // In a new term, an election is under way.
-            None if is_new_term || prospect == Prospect::Query => {
+            None if is_new_term || action == ElectionAction::Query => {
                 now + self.pause(backs_off, timeout, attempt)
             }
             None if self.is_eager || voters.len() == 1 => now,
@@ -174,7 +174,7 @@ impl Candidacy {
             }
         };
 
-        self.next = Some((prospect, due));
+        self.next = Some((action, due));
         if self.queued != Some(due) {
             self.release(replica, false);
         }
@@ -182,7 +182,7 @@ impl Candidacy {
             return Decision::Wait;
         }
 
-        if prospect == Prospect::Query {
+        if action == ElectionAction::Query {
             self.queries = self.queries.saturating_add(1);
             replica.endpoint.query_removal();
         } else if !standing.has_callers {
@@ -194,9 +194,9 @@ impl Candidacy {
         }
 
         self.release(replica, false);
-        self.next = Some((prospect, now + self.pause(backs_off, timeout, attempt)));
+        self.next = Some((action, now + self.pause(backs_off, timeout, attempt)));
         self.is_eager = false;
-        if prospect == Prospect::Campaign { Decision::Campaign } else { Decision::Wait }
+        if action == ElectionAction::Campaign { Decision::Campaign } else { Decision::Wait }
     }
 
     /// The pause before the next attempt, with jitter. A voter without a majority `backs_off` with each query.
@@ -228,7 +228,7 @@ impl Candidacy {
 }
 
 /// How many voters that are not `silent` campaign before this member. A host that hands over goes last.
-fn campaign_rank(replica: &Replica, standing: &Standing<'_>, silent: &[u64]) -> usize {
+fn campaign_rank(replica: &Replica, standing: &LivenessInput<'_>, silent: &[u64]) -> usize {
     let own = replica.group.member;
     let voters = standing.configuration.voters();
     let others = voters.iter().copied().filter(|id| *id != own && !silent.contains(id));

@@ -1,8 +1,8 @@
 //! Makes a member's proof of commit, and commits the entries that another member's proof covers (H13).
 
 use oarlock_host_core::proof::Proof;
-use oarlock_raftnode::Vitals;
 use oarlock_raftnode::hosted::{Hosted, last_covered};
+use oarlock_raftnode::status::Vitals;
 
 use super::replica::Replica;
 

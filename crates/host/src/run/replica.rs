@@ -11,11 +11,12 @@ use std::time::{Duration, Instant};
 
 use oarlock_host_core::members::{GroupMember, due_removal};
 use oarlock_host_core::proof::Proof;
+use oarlock_raftnode::NodeHandle;
 use oarlock_raftnode::hosted::{
-    Hosted, Job, JobKind, Liveness, Memory, QuestionLink, Runtime, SharedBackoff, Standing, Work,
-    random_id,
+    Hosted, Job, JobKind, Liveness, LivenessInput, Memory, QuestionLink, Runtime, SharedBackoff,
+    Work, random_id,
 };
-use oarlock_raftnode::{LogReader, NodeHandle};
+use oarlock_raftnode::storage::LogReader;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::budget::Budgets;
@@ -188,8 +189,8 @@ struct Timer {
     /// earlier, because moving a timer when it fires is cheaper than moving it in each pass.
     due: Option<Instant>,
     armed: Option<Instant>,
-    /// When the endpoint's upkeep is due.
-    upkeep: Option<Instant>,
+    /// When the endpoint's periodic work is due.
+    periodic_work: Option<Instant>,
 }
 
 impl Replica {
@@ -254,7 +255,7 @@ impl Replica {
         self.wake(Work::Pass);
     }
 
-    fn liveness(self: &Arc<Self>, standing: &Standing<'_>) -> Liveness {
+    fn liveness(self: &Arc<Self>, standing: &LivenessInput<'_>) -> Liveness {
         let mut liveness = self.endpoint.support(standing);
         let decision = self.candidacy.lock().advance(self, standing, &liveness.silent);
         liveness.must_campaign = decision == Decision::Campaign;
@@ -307,18 +308,18 @@ impl Replica {
         self.end(Work::Pass);
     }
 
-    /// Runs the endpoint's upkeep if needed, and sets the timer. `due` is when the node needs its next pass.
+    /// Runs the endpoint's periodic work if needed, and sets the timer. `due` is when the node needs its next pass.
     fn schedule(self: &Arc<Self>, due: Instant) {
         let mut timer = self.timer.lock();
-        let is_overdue = timer.upkeep.is_some_and(|at| at <= (self.scheduler.clock)());
-        let has_changed = self.endpoint.take_change(&self.endpoint.upkeep);
+        let is_overdue = timer.periodic_work.is_some_and(|at| at <= (self.scheduler.clock)());
+        let has_changed = self.endpoint.take_change(&self.endpoint.periodic_work);
         if has_changed || is_overdue {
-            timer.upkeep = MutexGuard::unlocked(&mut timer, || {
+            timer.periodic_work = MutexGuard::unlocked(&mut timer, || {
                 self.endpoint.maintain((self.scheduler.clock)())
             });
         }
 
-        let due = [timer.upkeep, self.candidacy.lock().due()]
+        let due = [timer.periodic_work, self.candidacy.lock().due()]
             .into_iter()
             .flatten()
             .fold(due, Instant::min);
@@ -479,7 +480,7 @@ impl Runtime for NodeRuntime {
         self.endpoint.take_change(&self.endpoint.liveness)
     }
 
-    fn liveness(&self, standing: &Standing<'_>) -> Option<Liveness> {
+    fn liveness(&self, standing: &LivenessInput<'_>) -> Option<Liveness> {
         Some(self.replica.upgrade()?.liveness(standing))
     }
 

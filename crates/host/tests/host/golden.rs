@@ -1,20 +1,23 @@
 //! Version 1 of the host's record and of its hello, byte for byte.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use assert_matches::assert_matches;
-use oarlock_host::Error;
 use oarlock_host::grouplog::{LogBatch, LogStore};
 use oarlock_host::raftnode::membership::{Change, Cluster, Member};
-use oarlock_host::raftnode::transport::{MemNetwork, PeerInfo};
+use oarlock_host::raftnode::transport::{MemNetwork, PeerInfo, Refusal};
+use oarlock_host::{Error, ManualHost};
+use prost::Message;
 
-use crate::support::{Sites, log_options};
+use crate::support::{Lists, Sites, log_options};
 
 /// The record of host 1 after its third start. It knows the fifth start of host 2, and is removing member 1 of group 9.
 const RECORD: &[u8] = include_bytes!("../golden/record-1.bin");
-/// The hello of host 2 in its sixth start. It knows the third start of host 1.
+/// The hello of host 2 in its sixth start, as previews 3 to 6 send it. It knows the third start of host 1.
 const HELLO: &[u8] = include_bytes!("../golden/hello-1.bin");
+/// Field 8, which every later release adds to its hello.
+const READS_PROOFS: &[u8] = b"\x40\x01";
 
 fn plant(sites: &Sites, record: Vec<u8>) {
     let mut store = log_options()
@@ -35,6 +38,7 @@ fn version_1_of_record_hello_and_cluster_ids_is_understood() {
     let process =
         sites.builder(1).start_manual(sites.lists(1), Instant::now, connect).expect("it starts");
     assert_matches!(process.host().group(9), Err(Error::Removed { group: 9 }));
+
     let own = process.handler().hello(2);
     let nonce_field = 15..24;
     assert_eq!(own[..nonce_field.start], *b"\x08\x01\x12\x14\x09birth-01\x10\x04");
@@ -42,13 +46,73 @@ fn version_1_of_record_hello_and_cluster_ids_is_understood() {
         own[nonce_field.end..],
         *b"\x1a\x14\x09birth-02\x10\x05\x19nonce-05\x22\x10nonce-03nonce-02\x40\x01"
     );
+
     let mut peer = PeerInfo::new(2, 0);
-    peer.hello = HELLO.into();
+    peer.hello = [HELLO, READS_PROOFS].concat().into();
     process.handler().admit(&peer).expect("it continues the start that is known");
     assert_eq!(
         process.host().create(7, [1, 2]).expect("it is founded").cluster().id(),
         0x8a19_fa0f_7c70_0461
     );
+}
+
+/// Host 1 after its third start, and what it answers to a hello of host 2.
+fn greeted(sites: &Sites, record: &[u8], hello: &[u8]) -> (ManualHost<Lists>, Result<(), Refusal>) {
+    plant(sites, record.to_vec());
+    let connect = |identity| Arc::new(MemNetwork::new(1).endpoint(identity));
+    let process =
+        sites.builder(1).start_manual(sites.lists(1), Instant::now, connect).expect("it starts");
+
+    let mut peer = PeerInfo::new(2, 0);
+    peer.hello = hello.to_vec().into();
+    let answer = process.handler().admit(&peer);
+    (process, answer)
+}
+
+#[test]
+fn a_host_without_proofs_is_refused_and_ends_no_host() {
+    let sites = Sites::new(2);
+    let (process, answer) = greeted(&sites, RECORD, HELLO);
+
+    let refusal = answer.expect_err("it reads no proofs (H13)");
+    let reason = refusal.to_string();
+    assert!(reason.contains("4602a063") && reason.contains("stop all hosts"), "{reason}");
+
+    // The refused host handles the refusal as this one does.
+    process.handler().refused(2, &refusal);
+    assert_matches!(process.host().wait_failure(Duration::ZERO), None);
+    let mut upgraded = PeerInfo::new(2, 0);
+    upgraded.hello = [HELLO, READS_PROOFS].concat().into();
+    assert_eq!(process.handler().admit(&upgraded), Ok(()));
+}
+
+#[test]
+fn a_lost_host_without_proofs_is_told_that_it_is_lost() {
+    let sites = Sites::new(2);
+    let lost_host_2 = b"\xa2\x01\x01\x02";
+    let (_, answer) = greeted(&sites, &[RECORD, lost_host_2].concat(), HELLO);
+
+    let reason = "host 2 was declared lost by a rescue: use a new host id (undisputed)";
+    assert_eq!(answer, Err(Refusal::rejected(reason)));
+}
+
+/// After a rollback, previews 7 to 11 take a peer that is missing from this field for one without proofs.
+#[test]
+fn an_admitted_host_is_stored_as_a_reader_of_proofs() {
+    #[derive(Message)]
+    struct Stored {
+        #[prost(uint32, repeated, tag = "14")]
+        proof_readers: Vec<u32>,
+    }
+
+    let sites = Sites::new(2);
+    let (process, answer) = greeted(&sites, RECORD, &[HELLO, READS_PROOFS].concat());
+    assert_eq!(answer, Ok(()));
+    drop(process);
+
+    let log = log_options().open(sites.path(1).join("log")).expect("it is closed");
+    let record = log.open_group(0).expect("it exists").state().expect("no fault").metadata;
+    assert_eq!(Stored::decode(record).expect("a record").proof_readers, [2]);
 }
 
 #[test]

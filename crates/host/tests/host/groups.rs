@@ -1,23 +1,28 @@
 //! Creating, finding, changing and removing groups.
 
+use std::io::Read;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use assert_matches::assert_matches;
 use oarlock_host::grouplog::{Options, wal};
+use oarlock_host::raftnode::error::ChangeMembersError;
 use oarlock_host::raftnode::membership::{Change, Member};
-use oarlock_host::raftnode::{ChangeMembersError, NodeEnd, ProposeError};
-use oarlock_host::{Error, Group, HostBuilder, Memory, host_of};
+use oarlock_host::raftnode::transport::{MemNetwork, PeerError, Transport};
+use oarlock_host::raftnode::{
+    ApplyError, Committed, NodeEnd, ProposeError, RestoreError, SnapshotId, SnapshotView,
+};
+use oarlock_host::{Error, Group, HostBuilder, Memory, StateMachine, host_of};
 
 use crate::support::{
-    PATIENCE, Quirk, Sites, add_voter, append, config, leader, log_options, split, wait_for,
+    Quirk, Sites, WAIT_TIMEOUT, add_voter, append, config, leader, log_options, split, wait_for,
     wait_until,
 };
 
 #[test]
 fn groups_keep_their_own_states_across_restarts_and_share_syncs_and_bundles() {
     let sites = Sites::new(3);
-    let hosts = sites.found(1..=40, |it| it);
+    let hosts = sites.bootstrap(1..=40, |it| it);
     for group in 1..=40 {
         _ = append(&hosts[group as usize % 3], group, group);
     }
@@ -36,7 +41,7 @@ fn groups_keep_their_own_states_across_restarts_and_share_syncs_and_bundles() {
     let syncs_of_groups: u64 =
         (1..=40).map(|it| hosts[0].group_status(it).expect("it runs").stats.syncs).sum();
     assert!(syncs_of_groups > status.syncs, "{syncs_of_groups}, {status:?}");
-    hosts[0].group(7).expect("it runs").snapshot_now(PATIENCE).wait().expect("it is written");
+    hosts[0].group(7).expect("it runs").snapshot_now(WAIT_TIMEOUT).wait().expect("it is written");
 
     let node = hosts[0].group(1).expect("it runs");
     drop(hosts);
@@ -114,7 +119,7 @@ fn a_removal_destroys_the_data_also_after_a_restart_and_the_member_never_returns
     let (host, lists) = (sites.start(1), sites.lists(1));
     let node = host.create(1, [1]).expect("it is founded");
     append(&host, 1, 5);
-    node.snapshot_now(PATIENCE).wait().expect("it is written");
+    node.snapshot_now(WAIT_TIMEOUT).wait().expect("it is written");
     lists.set(1, Quirk::FailsToDestroy, true);
     host.remove(1).expect("it exists");
     assert_eq!(host.groups(), [0; 0]);
@@ -133,7 +138,7 @@ fn a_removal_destroys_the_data_also_after_a_restart_and_the_member_never_returns
 #[test]
 fn a_member_moves_to_another_host_and_back_as_a_new_one() {
     let sites = Sites::new(4);
-    let mut hosts = sites.found(1..=1, |it| it);
+    let mut hosts = sites.bootstrap(1..=1, |it| it);
     append(&hosts[0], 1, 5);
     sites.lists(4).set(1, Quirk::RefusesInvitation, true);
     hosts.push(sites.start(4));
@@ -151,7 +156,7 @@ fn a_member_moves_to_another_host_and_back_as_a_new_one() {
             sites.lists(4).set(1, Quirk::RefusesInvitation, false);
         }
 
-        node.until_voter(added, PATIENCE).wait().expect("it catches up");
+        node.until_voter(added, WAIT_TIMEOUT).wait().expect("it catches up");
 
         let (removed, leaving) =
             (on(from).expect("a member"), hosts[from as usize - 1].group(1).expect("it runs"));
@@ -222,7 +227,7 @@ fn hosts_use_tls_and_reject_a_certificate_from_another_ca() {
 #[test]
 fn the_leader_of_a_group_is_replaced_when_its_host_stops() {
     let sites = Sites::new(3);
-    let mut hosts = sites.found(1..=5, |it| it);
+    let mut hosts = sites.bootstrap(1..=5, |it| it);
     for group in 1..=5 {
         _ = append(&hosts[0], group, 5);
     }
@@ -239,20 +244,21 @@ fn the_leader_of_a_group_is_replaced_when_its_host_stops() {
 #[test]
 fn followers_learn_of_commits_at_once_only_if_their_callers_wait() {
     let sites = Sites::new(3);
-    let hosts =
-        sites.found(1..=1, |it| it.config(config().heartbeat_interval(Duration::from_secs(3600))));
+    let hosts = sites
+        .bootstrap(1..=1, |it| it.config(config().heartbeat_interval(Duration::from_secs(3600))));
     let nodes: Vec<_> = hosts.iter().map(|host| host.group(1).expect("it runs")).collect();
     wait_until("all are connected", || {
         nodes[0].status().links.iter().all(|link| link.connected_ms.is_some())
     });
     wait_until("host 1 leads", || {
         nodes[0].campaign();
-        nodes[0].until_leader(PATIENCE / 60).wait().is_ok()
+        nodes[0].until_leader(WAIT_TIMEOUT / 60).wait().is_ok()
     });
     assert_eq!(append(&hosts[1], 1, 5), 1, "a forwarded proposal");
+
     wait_until("a commit notice is deferred", || {
         let index = nodes[0].propose(vec![0; 8]).wait().expect("it leads").index;
-        nodes[2].until_applied(index, PATIENCE / 300).wait().is_err()
+        nodes[2].until_applied(index, WAIT_TIMEOUT / 300).wait().is_err()
     });
     nodes[2].read_index().wait().expect("a read does not wait for a heartbeat");
     assert_eq!(sites.lists(3).commands(1), sites.lists(1).commands(1));
@@ -280,7 +286,7 @@ fn a_removed_learner_that_missed_its_removal_is_destroyed() {
 
 #[test]
 fn a_shutdown_ends_the_wait_for_a_failure_and_frees_the_log_although_a_node_is_kept() {
-    let (sites, files) = (Sites::new(2), Arc::new(wal::vfs::RealVfs));
+    let (sites, files) = (Sites::new(2), Arc::new(wal::RealVfs));
     let log =
         Options::new().wal(wal::Options::new().vfs(Arc::clone(&files) as _).segment_size(1 << 20));
     let hosts =
@@ -299,13 +305,14 @@ fn a_shutdown_ends_the_wait_for_a_failure_and_frees_the_log_although_a_node_is_k
 #[test]
 fn a_member_that_was_down_is_replaced_by_its_successor() {
     let sites = Sites::new(3);
-    let mut hosts = sites.found(1..=1, |it| it);
+    let mut hosts = sites.bootstrap(1..=1, |it| it);
     append(&hosts[2], 1, 5);
     drop(hosts.pop());
     sites.lists(3).set(1, Quirk::FailsToOpen, true);
     let host = sites.start(3);
     sites.lists(3).set(1, Quirk::FailsToOpen, false);
     assert_eq!(host.status().down, [1]);
+
     let node = hosts[0].group(1).expect("it runs");
     wait_until("it is removed", || {
         node.change_members(Change::Remove(3)).wait().is_ok() || node.cluster().is_removed(3)
@@ -315,6 +322,7 @@ fn a_member_that_was_down_is_replaced_by_its_successor() {
     });
     let restarted = host.restart(1).map(drop);
     assert!(matches!(restarted, Ok(()) | Err(Error::Removed { .. })), "{restarted:?}");
+
     wait_until("the successor catches up", || {
         sites.lists(3).has_destroyed(1)
             && host.group(1).is_ok()
@@ -342,7 +350,7 @@ fn create_everywhere_reaches_an_offline_founder_even_after_the_caller_is_lost() 
 #[test]
 fn deleting_a_parent_reaches_an_offline_host_even_after_the_caller_is_lost() {
     let sites = Sites::new(3);
-    let mut hosts = sites.found(1..=1, |it| it);
+    let mut hosts = sites.bootstrap(1..=1, |it| it);
     append(&hosts[2], 1, 5);
 
     // Under load, host 3 usually stops with entries that it does not know to be committed (H13).
@@ -363,7 +371,7 @@ fn deleting_a_parent_reaches_an_offline_host_even_after_the_caller_is_lost() {
         hosts[1].group(2).is_ok_and(|child| child.vitals().applied >= Group::FORK_INDEX + 3)
     });
 
-    hosts[0].remove_everywhere(1, PATIENCE).wait().expect("two hosts run");
+    hosts[0].remove_everywhere(1, WAIT_TIMEOUT).wait().expect("two hosts run");
     assert!(hosts.iter().all(|host| host.group(1).is_err()));
     wait_until("it is destroyed", || (1..=2).all(|host| sites.lists(host).has_destroyed(1)));
 
@@ -373,7 +381,7 @@ fn deleting_a_parent_reaches_an_offline_host_even_after_the_caller_is_lost() {
     append(&hosts[1], 2, 6);
     assert_eq!(sites.lists(3).commands(2)[0], 5);
 
-    let absent = hosts[0].remove_everywhere(1, PATIENCE).wait();
+    let absent = hosts[0].remove_everywhere(1, WAIT_TIMEOUT).wait();
     assert_matches!(absent, Err(Error::NotFound { group: 1 } | Error::Removed { group: 1 }));
 }
 
@@ -384,8 +392,9 @@ fn a_deletion_is_repeated_after_a_restart_and_spares_another_group_with_its_id()
     let nodes = [0, 1].map(|it| hosts[it].create(1, [1, 2]).expect("it is founded"));
     wait_until("it has a history", || nodes[0].cluster().history().is_some());
     drop(hosts.pop());
-    hosts[0].remove_everywhere(1, PATIENCE).wait().expect("it needs no majority");
+    hosts[0].remove_everywhere(1, WAIT_TIMEOUT).wait().expect("it needs no majority");
     hosts.clear();
+
     // A member that is down sends no removal query.
     sites.lists(2).set(1, Quirk::FailsToOpen, true);
     let hosts = [3, 2, 1].map(|host| {
@@ -397,10 +406,11 @@ fn a_deletion_is_repeated_after_a_restart_and_spares_another_group_with_its_id()
     sites.lists(2).set(1, Quirk::FailsToOpen, false);
     hosts[1].restart(1).expect("it is kept for its entries (H13)");
     wait_until("it is destroyed", || sites.lists(2).has_destroyed(1));
+
     // A later deletion follows the same path.
     hosts[2].create_everywhere(2, [1, 3]).expect("it is founded");
     append(&hosts[2], 2, 5);
-    hosts[2].remove_everywhere(2, PATIENCE).wait().expect("both run");
+    hosts[2].remove_everywhere(2, WAIT_TIMEOUT).wait().expect("both run");
     wait_until("host 3 is told", || sites.lists(3).has_destroyed(2));
     assert_eq!(hosts[0].groups(), [1], "another group was deleted (H15)");
 }
@@ -408,7 +418,7 @@ fn a_deletion_is_repeated_after_a_restart_and_spares_another_group_with_its_id()
 #[test]
 fn a_child_that_is_deleted_before_other_hosts_have_split_never_starts_there() {
     let sites = Sites::new(3);
-    let hosts = sites.found(1..=1, |it| it);
+    let hosts = sites.bootstrap(1..=1, |it| it);
     for host in hosts.iter() {
         _ = append(host, 1, 5);
     }
@@ -418,11 +428,13 @@ fn a_child_that_is_deleted_before_other_hosts_have_split_never_starts_there() {
     }
     append(&hosts[0], 1, 6);
     let parent = hosts[0].group(1).expect("it runs");
+
     wait_until("it splits", || {
         let _ = parent.propose(split(2)).wait();
         parent.read_index().wait().is_ok() && hosts[0].group(2).is_ok()
     });
-    hosts[0].remove_everywhere(2, PATIENCE).wait().expect("all hosts run");
+    hosts[0].remove_everywhere(2, WAIT_TIMEOUT).wait().expect("all hosts run");
+
     for host in &hosts[1..] {
         sites.lists(host.id()).set(1, Quirk::HangsInApply, false);
         append(host, 1, 7);
@@ -433,12 +445,13 @@ fn a_child_that_is_deleted_before_other_hosts_have_split_never_starts_there() {
 #[test]
 fn a_lagging_host_adds_a_member_with_an_unused_generation() {
     let sites = Sites::new(5);
-    let mut hosts = sites.found(1..=1, |it| it);
+    let mut hosts = sites.bootstrap(1..=1, |it| it);
     hosts.extend([4, 5].map(|host| sites.start(host)));
     append(&hosts[2], 1, 5);
     let [first, behind] = [0, 2].map(|it| hosts[it].group(1).expect("it runs"));
     behind.pause();
     append(&hosts[0], 1, 6);
+
     for host in [5, 4] {
         let member = add_voter(&hosts[0], 1, host);
         wait_until("it is removed", || {
@@ -446,6 +459,7 @@ fn a_lagging_host_adds_a_member_with_an_unused_generation() {
             first.cluster().is_removed(member)
         });
     }
+
     wait_until("it has left a tombstone", || sites.lists(4).has_destroyed(1));
     let adding = hosts[2].add_member(1, 4).expect("it runs");
     behind.resume();
@@ -453,7 +467,7 @@ fn a_lagging_host_adds_a_member_with_an_unused_generation() {
     let added =
         cluster.members().map(|it| it.id).find(|id| host_of(*id) == 4).expect("it is listed");
     assert_eq!(added >> 32, 3);
-    first.until_voter(added, PATIENCE).wait().expect("it starts");
+    first.until_voter(added, WAIT_TIMEOUT).wait().expect("it starts");
 }
 
 #[test]
@@ -477,6 +491,76 @@ fn added_hosts_are_remembered_until_they_are_removed_or_listed_anew() {
     wait_until("it remembers the new URL", || host.status().linked == [2]);
     drop(host);
     assert_matches!(start(alone).create(1, [1, 2]), Err(Error::UnknownHost { host: 2 }));
+}
+
+/// The host would take the other one for removed, and its removed members would give up their entries (H13).
+#[test]
+fn a_start_fails_if_the_transport_cannot_take_an_added_host_now() {
+    let sites = Sites::new(2);
+    let builder = || {
+        let alone = HostBuilder::new(1, sites.path(1)).hosts(sites.urls[..1].to_vec());
+        alone.config(config()).log(log_options())
+    };
+    let start = || builder().start(sites.lists(1)).expect("it starts");
+    start().add_host(2, &sites.urls[1].1).expect("a URL");
+
+    // A TCP transport that gets no thread for a peer fails in the same way.
+    let stopped = |identity| {
+        let transport = Arc::new(MemNetwork::new(1).endpoint(identity));
+        transport.stop();
+        transport
+    };
+    let started = builder().start_manual(sites.lists(1), Instant::now, stopped).map(drop);
+    assert_matches!(started, Err(Error::Url(PeerError::Stopped)), "(H13)");
+
+    start().create(1, [1, 2]).expect("host 2 is still known");
+}
+
+/// A state machine without a state, which may claim to keep its own data.
+struct Empty {
+    keeps_own_data: bool,
+}
+
+impl StateMachine for Empty {
+    type Output = ();
+
+    fn apply(&mut self, _: &Committed<'_>) -> Result<(), ApplyError> {
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> {
+        Err("the test takes no snapshot".into())
+    }
+
+    fn restore(&mut self, _: SnapshotId, _: &mut dyn Read) -> Result<(), RestoreError> {
+        Err("the test takes no snapshot".into())
+    }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
+
+    fn keeps_own_data(&self) -> bool {
+        self.keeps_own_data
+    }
+
+    fn flush(&mut self, _: u64) -> Result<(), ApplyError> {
+        Ok(())
+    }
+}
+
+/// A closure destroys nothing, so a later member of the group would begin with the data of a removed one (H4).
+#[test]
+fn a_closure_cannot_open_a_state_machine_that_keeps_its_own_data() {
+    let sites = Sites::new(1);
+    let machines = |group: Group| Empty { keeps_own_data: group.id == 1 };
+    let host = sites.builder(1).start(machines).expect("it starts");
+
+    let error = host.create(1, [1]).map(drop).expect_err("nothing would destroy the data (H4)");
+    assert!(format!("{error:?}").contains("implement `Machines`"), "{error:?}");
+
+    let in_memory = host.create(2, [1]).expect("it keeps no data");
+    in_memory.propose("anything").wait().expect("it serves");
 }
 
 #[test]

@@ -11,7 +11,8 @@ use oarlock_host::raftnode::transport::TcpOptions;
 use oarlock_host::{Error, HostBuilder};
 
 use crate::support::{
-    PATIENCE, Sites, append, config, leader, log_options, steady, wait_asleep, wait_for, wait_until,
+    Sites, WAIT_TIMEOUT, append, config, leader, log_options, steady, wait_asleep, wait_for,
+    wait_until,
 };
 
 pub(crate) fn copy(from: &Path, to: &Path) {
@@ -30,7 +31,7 @@ pub(crate) fn replace(dir: &Path, by: &Path) {
 #[test]
 fn a_wiped_host_stops_and_can_return_with_its_original_directory() {
     let sites = Sites::new(3);
-    let mut hosts = sites.found(1..=1, |it| it);
+    let mut hosts = sites.bootstrap(1..=1, |it| it);
     append(&hosts[2], 1, 5);
     wait_until("both others have met it", || hosts[2].status().linked == [1, 2]);
     drop(hosts.pop());
@@ -38,7 +39,7 @@ fn a_wiped_host_stops_and_can_return_with_its_original_directory() {
     fs::rename(sites.path(3), &aside).expect("it exists");
     let wiped = sites.start(3);
     assert_matches!(wiped.create(1, 1..=3), Err(Error::Wiped { .. }));
-    let failure = wait_for("it ends (H2)", || wiped.wait_failure(PATIENCE / 100));
+    let failure = wait_for("it ends (H2)", || wiped.wait_failure(WAIT_TIMEOUT / 100));
     assert!(matches!(*failure, Error::Wiped { .. }), "{failure}");
     assert_matches!(wiped.group(1), Err(Error::Stopped));
     drop(wiped);
@@ -64,7 +65,7 @@ fn a_wiped_founder_is_refused_at_another_address_although_the_program_seeds_fast
 fn the_first_create_waits_until_the_probe_of_a_silent_host_times_out() {
     let (sites, mute) = (Sites::new(1), TcpListener::bind("127.0.0.1:0").expect("a port"));
     let url = format!("http://{}", mute.local_addr().expect("it is bound"));
-    let (timeout, began) = (PATIENCE / 30, Instant::now());
+    let (timeout, began) = (WAIT_TIMEOUT / 30, Instant::now());
     let builder =
         sites.builder(1).hosts([(2, url)]).transport(TcpOptions::new().handshake_timeout(timeout));
     let host = builder.start(sites.lists(1)).expect("it starts");
@@ -75,7 +76,7 @@ fn the_first_create_waits_until_the_probe_of_a_silent_host_times_out() {
 #[test]
 fn a_copy_from_before_the_last_start_is_refused_however_often_it_starts() {
     let sites = Sites::new(3);
-    let mut hosts = sites.found(1..=1, |it| it);
+    let mut hosts = sites.bootstrap(1..=1, |it| it);
     drop(hosts.pop());
     let old = sites.dir.path().join("old");
     copy(&sites.path(3), &old);
@@ -86,6 +87,7 @@ fn a_copy_from_before_the_last_start_is_refused_however_often_it_starts() {
     replace(&sites.path(3), &old);
     let alone =
         HostBuilder::new(3, sites.path(3)).hosts([sites.urls[2].clone()]).log(log_options());
+
     drop(
         alone
             .config(config())
@@ -93,8 +95,9 @@ fn a_copy_from_before_the_last_start_is_refused_however_often_it_starts() {
             .expect("it meets nobody, and has counted as many starts"),
     );
     let rolled_back = sites.start(3);
-    let failure = wait_for("it ends (H2)", || rolled_back.wait_failure(PATIENCE / 100));
+    let failure = wait_for("it ends (H2)", || rolled_back.wait_failure(WAIT_TIMEOUT / 100));
     assert!(matches!(*failure, Error::RolledBack { .. }), "{failure}");
+
     drop(rolled_back);
     let again = sites.builder(3).start(sites.lists(3));
     assert!(matches!(again, Err(Error::RolledBack { .. })), "it has forgotten the refusal (H2)");
@@ -106,7 +109,7 @@ fn a_copy_from_before_the_last_start_is_refused_however_often_it_starts() {
 #[test]
 fn a_member_that_has_lost_acknowledged_entries_is_refused_by_its_leader() {
     let sites = Sites::new(3);
-    let mut hosts = sites.found(1..=2, steady);
+    let mut hosts = sites.bootstrap(1..=2, steady);
     wait_asleep(&hosts);
     let node = leader(&hosts, 1);
     let victim = if node.id() == 3 { 2 } else { 3 };

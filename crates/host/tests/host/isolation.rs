@@ -5,19 +5,20 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use oarlock_host::Error;
+use oarlock_host::raftnode::ProposeError;
+use oarlock_host::raftnode::error::{ConfigError, NodeError};
 use oarlock_host::raftnode::hosted::Memory;
 use oarlock_host::raftnode::transport::TcpOptions;
-use oarlock_host::raftnode::{ConfigError, NodeError, ProposeError};
 
 use crate::support::{
-    PATIENCE, Quirk, Sites, append, config, leader, steady, wait_for, wait_until,
+    Quirk, Sites, WAIT_TIMEOUT, append, config, leader, steady, wait_for, wait_until,
 };
 
 #[test]
 fn more_hung_state_machines_than_threads_block_neither_other_groups_nor_shutdown() {
     let sites = Sites::new(1);
     let (builder, lists) =
-        (sites.builder(1).config(config().stop_timeout(PATIENCE / 60)), sites.lists(1));
+        (sites.builder(1).config(config().stop_timeout(WAIT_TIMEOUT / 60)), sites.lists(1));
     let host = builder.start(lists.clone()).expect("it starts");
     for group in 1..=6 {
         lists.set(group, Quirk::HangsInApply, true);
@@ -65,7 +66,7 @@ fn a_hung_state_machine_blocks_no_other_group_for_any_number_of_cores() {
 #[test]
 fn a_panic_ends_only_its_group() {
     let sites = Sites::new(3);
-    let hosts = sites.found(1..=2, |it| it);
+    let hosts = sites.bootstrap(1..=2, |it| it);
     sites.lists(1).set(1, Quirk::PanicsInApply, true);
     append(&hosts[1], 1, 5);
     let end = hosts[0].group(1).expect("it is listed").until_end().wait().expect("it ends");
@@ -90,10 +91,12 @@ fn a_flood_is_refused_within_the_hosts_budget_while_a_modest_group_is_served() {
         .memory(Memory::new(BUDGET, BUDGET))
         .start(sites.lists(1))
         .expect("it starts");
+
     // Without host 2, these groups commit nothing.
     let stuck: Vec<_> =
         (1..=3).map(|group| host.create(group, [1, 2]).expect("it is founded")).collect();
     host.create(4, [1]).expect("it is founded");
+
     let mut waiting = Vec::new();
     for node in &stuck {
         wait_until("the flood is refused (H5)", || {
@@ -107,6 +110,7 @@ fn a_flood_is_refused_within_the_hosts_budget_while_a_modest_group_is_served() {
     }
     let backlogs = [1, 2, 3].map(|group| host.group_status(group).expect("it runs").memory.backlog);
     assert!(host.status().memory.backlog < BUDGET && backlogs[0] > BUDGET / 4, "{backlogs:?} (H5)");
+
     for count in 1..=20 {
         assert_eq!(append(&host, 4, count), count);
     }
@@ -116,13 +120,16 @@ fn a_flood_is_refused_within_the_hosts_budget_while_a_modest_group_is_served() {
 fn caches_and_logs_stay_within_the_hosts_budgets() {
     const BUDGET: u64 = 256 << 10;
     let sites = Sites::new(3);
-    let hosts = sites.found(1..=4, |it| it.memory(Memory::new(BUDGET, u64::MAX)).log_bytes(BUDGET));
+    let hosts =
+        sites.bootstrap(1..=4, |it| it.memory(Memory::new(BUDGET, u64::MAX)).log_bytes(BUDGET));
     append(&hosts[0], 4, 5);
+
     for (_, group) in (0..30).flat_map(|round| [1, 2, 3].map(|group| (round, group))) {
         wait_for("it takes a write", || {
             leader(&hosts, group).propose(vec![0; 16 << 10]).wait().ok()
         });
     }
+
     for host in &hosts {
         wait_until("the caches shrink (H5)", || host.status().memory.cache <= BUDGET);
         wait_until("the longest logs are compacted (H5)", || {
@@ -162,23 +169,26 @@ fn hung_groups_leave_backlog_memory_for_a_healthy_group() {
     let sites = Sites::new(1);
     let (lists, budgets) = (sites.lists(1), Memory::new(1 << 20, 1 << 20));
     let host = sites.builder(1).memory(budgets).start(lists.clone()).expect("it starts");
-    let sound = host.create(100, [1]).expect("it is founded");
+    let healthy = host.create(100, [1]).expect("it is founded");
     append(&host, 100, 5);
+
     // Bootstrap all groups first. A group without a budget share refuses proposals while it still writes its first
     // entries.
     for group in 1..=20 {
         host.create(group, [1]).expect("it is founded");
         append(&host, group, 1);
     }
+
     let mut waiting = Vec::new();
     for group in 1..=20 {
         lists.set(group, Quirk::HangsInApply, true);
         waiting.push(host.group(group).expect("it runs").propose(vec![0; 60 << 10]));
     }
+
     wait_until("they hold the whole budget", || host.status().memory.backlog >= budgets.backlog);
     append(&host, 100, 6); // forces passes, which update the group's budget share
     lists.set(100, Quirk::HangsInApply, true); // so that the whole burst is pending at once
-    let burst: Vec<_> = (0..16).map(|_| sound.propose(vec![0; 8])).collect();
+    let burst: Vec<_> = (0..16).map(|_| healthy.propose(vec![0; 8])).collect();
     lists.set(100, Quirk::HangsInApply, false);
     let errors: Vec<_> = burst.into_iter().filter_map(|it| it.wait().err()).collect();
     for group in 1..=20 {
@@ -190,7 +200,7 @@ fn hung_groups_leave_backlog_memory_for_a_healthy_group() {
 #[test]
 fn a_follower_that_hangs_keeps_one_snapshot_that_it_has_not_accepted() {
     let sites = Sites::new(3);
-    let hosts = sites.found(1..=1, steady);
+    let hosts = sites.bootstrap(1..=1, steady);
     wait_until("host 1 leads", || leader(&hosts, 1).transfer_leader(1).wait().is_ok());
     let [first, hung] = [0, 2].map(|host| hosts[host].group(1).expect("it runs"));
 
@@ -205,7 +215,7 @@ fn a_follower_that_hangs_keeps_one_snapshot_that_it_has_not_accepted() {
             hung.pause();
         }
         let index = first.propose(1_u64.to_le_bytes().to_vec()).wait().expect("it leads").index;
-        first.compact_log(index, PATIENCE).wait().expect("it has room");
+        first.compact_log(index, WAIT_TIMEOUT).wait().expect("it has room");
         let failed = first.stats().snapshots_send_failed;
         hung.resume();
         let is_refused = || first.stats().snapshots_send_failed > failed && files() > 0;
@@ -227,7 +237,7 @@ fn a_follower_that_hangs_keeps_one_snapshot_that_it_has_not_accepted() {
 #[test]
 fn a_leader_replaces_its_damaged_snapshots_small_and_large() {
     let sites = Sites::new(3);
-    let mut hosts = sites.found(1..=2, steady);
+    let mut hosts = sites.bootstrap(1..=2, steady);
     for group in 1..=2 {
         _ = append(&hosts[2], group, 5);
     }
@@ -239,7 +249,7 @@ fn a_leader_replaces_its_damaged_snapshots_small_and_large() {
         append(&hosts[0], group, 6);
         for node in hosts.iter().map(|host| host.group(group).expect("it runs")) {
             let index = node.read_index().wait().expect("a majority runs");
-            node.compact_log(index, PATIENCE).wait().expect("it has room");
+            node.compact_log(index, WAIT_TIMEOUT).wait().expect("it has room");
         }
 
         for file in
@@ -263,7 +273,7 @@ fn a_leader_replaces_its_damaged_snapshots_small_and_large() {
 fn hung_or_slow_snapshots_do_not_block_small_snapshots() {
     let sites = Sites::new(3);
     let slow = TcpOptions::new().snapshot_bandwidth(NonZeroU64::new(10_000));
-    let mut hosts = sites.found(1..=6, |it| it.transport(slow.clone()));
+    let mut hosts = sites.bootstrap(1..=6, |it| it.transport(slow.clone()));
     drop(hosts.pop());
     for (host, group) in hosts.iter().flat_map(|host| (1..=6).map(move |group| (host, group))) {
         let quirk =
@@ -276,7 +286,7 @@ fn hung_or_slow_snapshots_do_not_block_small_snapshots() {
         let nodes = hosts.iter().map(|host| host.group(group).expect("it runs"));
         nodes
             .map(|node| {
-                node.compact_log(node.read_index().wait().expect("a majority runs"), PATIENCE)
+                node.compact_log(node.read_index().wait().expect("a majority runs"), WAIT_TIMEOUT)
             })
             .collect::<Vec<_>>()
     };
@@ -344,7 +354,7 @@ fn a_removal_waits_for_a_state_machine_that_hangs() {
     lists.set(1, Quirk::HangsInSnapshot, true);
     let node = host.create(1, [1]).expect("it is founded");
     append(&host, 1, 5);
-    drop(node.snapshot_now(PATIENCE));
+    drop(node.snapshot_now(WAIT_TIMEOUT));
     wait_until("it hangs", || lists.has_shown(1, Quirk::HangsInSnapshot));
     for group in 1..=3 {
         drop(host.create(group, [1]).expect("it is founded"));
@@ -365,6 +375,7 @@ fn a_setting_with_which_no_group_can_run_fails_the_start() {
         matches!(error, Some(Error::Config(ConfigError::RequestBeyondLog { .. }))),
         "{error:?}"
     );
+
     let error = start(
         config()
             .max_size_per_msg(1 << 30)

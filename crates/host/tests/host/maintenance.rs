@@ -8,16 +8,16 @@ use oarlock_host::raftnode::prometheus::core::Collector;
 use oarlock_host::{Error, Host, HostBuilder, Stayed};
 
 use crate::support::{
-    Lists, PATIENCE, Quirk, Sites, append, config, steady, wait_asleep, wait_until,
+    Lists, Quirk, Sites, WAIT_TIMEOUT, append, config, steady, wait_asleep, wait_until,
 };
 
 #[test]
 fn one_call_drains_a_host_under_load_and_says_when_its_data_is_gone() {
     let sites = Sites::new(4);
     // Use a long election timeout, and retry in time if a change of leaders loses a request.
-    let config = config().election_ticks(100).request_timeout(PATIENCE / 6);
+    let config = config().election_ticks(100).request_timeout(WAIT_TIMEOUT / 6);
     let change = |builder: HostBuilder| builder.config(config.clone());
-    let mut hosts = sites.found(1..=12, change);
+    let mut hosts = sites.bootstrap(1..=12, change);
     hosts.push(change(sites.builder(4)).start(sites.lists(4)).expect("it starts"));
     sites.lists(3).set(12, Quirk::FailsToDestroy, true);
 
@@ -31,7 +31,7 @@ fn one_call_drains_a_host_under_load_and_says_when_its_data_is_gone() {
             })
         });
 
-        let first = hosts[2].drain(3, |_| vec![4], PATIENCE);
+        let first = hosts[2].drain(3, |_| vec![4], WAIT_TIMEOUT);
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             wait_until("only one member's data is left", || {
                 let status = hosts[2].status();
@@ -41,7 +41,7 @@ fn one_call_drains_a_host_under_load_and_says_when_its_data_is_gone() {
         is_done.store(true, Relaxed);
         ended.expect("the members have moved");
 
-        let second = hosts[2].drain(3, |_| vec![4], PATIENCE);
+        let second = hosts[2].drain(3, |_| vec![4], WAIT_TIMEOUT);
         let Err(Error::NotDrained { stayed, .. }) = first.wait() else { panic!("(H22)") };
         assert!(matches!(stayed[..], [(12, Stayed::NotDestroyed)]), "{stayed:?}");
         sites.lists(3).set(12, Quirk::FailsToDestroy, false);
@@ -59,17 +59,17 @@ fn one_call_drains_a_host_under_load_and_says_when_its_data_is_gone() {
 #[test]
 fn one_call_rebalances_the_leaders_after_a_rolling_restart() {
     let sites = Sites::new(3);
-    let mut hosts = sites.found(1..=60, steady);
+    let mut hosts = sites.bootstrap(1..=60, steady);
     for id in 1..=3 {
         wait_asleep(&hosts);
-        hosts[0].hand_over(PATIENCE).wait().expect("the others run");
+        hosts[0].hand_over(WAIT_TIMEOUT).wait().expect("the others run");
         drop(hosts.remove(0));
         hosts.push(sites.start_steady(id));
     }
     wait_asleep(&hosts);
     let leading = || hosts.iter().map(|host| host.status().leading).collect::<Vec<_>>();
     assert_eq!(leading()[2], 0);
-    hosts[2].balance_leaders(PATIENCE).wait().expect("all run");
+    hosts[2].balance_leaders(WAIT_TIMEOUT).wait().expect("all run");
     wait_asleep(&hosts);
     assert_eq!(leading(), [20, 20, 20]);
 }
@@ -88,7 +88,7 @@ fn series(host: &Host<Lists>) -> BTreeMap<String, f64> {
 #[test]
 fn more_groups_add_no_metric_series_and_counters_never_decrease() {
     let sites = Sites::new(3);
-    let mut hosts = sites.found(1..=1, |it| it);
+    let mut hosts = sites.bootstrap(1..=1, |it| it);
     wait_until("all are linked", || hosts[0].status().linked.len() == 2);
     let few = series(&hosts[0]);
     for group in 2..=30 {
@@ -130,7 +130,7 @@ fn more_groups_add_no_metric_series_and_counters_never_decrease() {
 #[test]
 fn the_metrics_share_a_registry_with_those_of_nodes_are_documented_and_end_with_the_host() {
     let sites = Sites::new(3);
-    let hosts = sites.found(1..=1, |it| it);
+    let hosts = sites.bootstrap(1..=1, |it| it);
     let registry = Registry::new();
     registry.register(Box::new(hosts[0].group(1).expect("it runs").metrics())).expect("new");
     for host in &hosts {
@@ -143,6 +143,16 @@ fn the_metrics_share_a_registry_with_those_of_nodes_are_documented_and_end_with_
         let listed = if name.contains("_network_") { docs } else { section };
         assert!(listed.contains(&format!("`{name}`")), "docs/operate/metrics.md lacks {name}");
     }
+
+    let exported: Vec<_> = metrics.desc().iter().map(|it| it.fq_name.as_str()).collect();
+    let first_cells = section.lines().filter_map(|message| message.split('|').nth(1));
+    for name in first_cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)) {
+        assert!(
+            exported.contains(&name),
+            "docs/operate/metrics.md lists {name}, which a host lacks"
+        );
+    }
+
     assert!(metrics.to_string().contains("member_id=\"1\""));
     drop(hosts);
     assert_eq!(metrics.to_string(), "");

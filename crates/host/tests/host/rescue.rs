@@ -13,11 +13,11 @@ use oarlock_transport::tls::{Authority, Request, Tls, TlsOptions};
 
 use crate::guards::{copy, replace};
 use crate::support::{
-    Lists, PATIENCE, Sites, add_voter, append, log_options, wait_for, wait_until,
+    Lists, Sites, WAIT_TIMEOUT, add_voter, append, log_options, wait_for, wait_until,
 };
 
 fn rescue(host: &Host<Lists>, lost: &[u32]) -> Result<RescuePlan, Error> {
-    host.rescue(&host.plan_rescue(lost.to_vec(), PATIENCE).wait()?, PATIENCE).wait()
+    host.rescue(&host.plan_rescue(lost.to_vec(), WAIT_TIMEOUT).wait()?, WAIT_TIMEOUT).wait()
 }
 
 #[test]
@@ -26,7 +26,7 @@ fn a_backup_is_restored_on_other_hosts_and_is_not_needed_at_a_restart() {
     let mut hosts: Vec<_> = (1..=3).map(|host| sites.start(host)).collect();
     let original = hosts[0].create(1, [1]).expect("it is founded");
     append(&hosts[0], 1, 5);
-    let backup = || original.backup(PATIENCE).wait().expect("it runs");
+    let backup = || original.backup(WAIT_TIMEOUT).wait().expect("it runs");
     for host in &hosts[1..] {
         let mut backup = backup();
         host.restore(1, [2, 3], backup.machine_level(), &mut backup).expect("it is founded");
@@ -52,7 +52,7 @@ fn a_backup_that_can_be_read_only_once_is_refused_by_a_host() {
     let host = sites.start(1);
     let original = host.create(1, [1]).expect("it is founded");
     append(&host, 1, 5);
-    let mut backup = original.backup(PATIENCE).wait().expect("it runs");
+    let mut backup = original.backup(WAIT_TIMEOUT).wait().expect("it runs");
     let mut content = Vec::new();
     backup.write_to(&mut content).expect("written");
 
@@ -65,7 +65,7 @@ fn a_backup_that_can_be_read_only_once_is_refused_by_a_host() {
 #[test]
 fn two_of_three_hosts_are_lost_and_the_groups_grow_back() {
     let sites = Sites::new(4);
-    let (mut hosts, spare) = (sites.found(1..=3, |it| it), sites.start(4));
+    let (mut hosts, spare) = (sites.bootstrap(1..=3, |it| it), sites.start(4));
     for group in 1..=3 {
         _ = append(&hosts[0], group, 5);
     }
@@ -73,21 +73,23 @@ fn two_of_three_hosts_are_lost_and_the_groups_grow_back() {
     assert_matches!(rescue(&spare, &[2, 3]), Err(Error::HostAnswers { host: 2 }));
     drop(hosts.pop());
     assert_eq!(rescue(&spare, &[2, 3]).expect("both others answer").groups.len(), 3);
+
     for group in 1..=3 {
         hosts[0].create(group, 1..=3).expect("a program may repeat its calls");
         add_voter(&hosts[0], group, 4);
         append(&spare, group, 6);
         assert_eq!(sites.lists(4).commands(group)[0], 5);
     }
+
     let returned = sites.start(2);
-    let failure = wait_for("it ends (H17)", || returned.wait_failure(PATIENCE / 100));
+    let failure = wait_for("it ends (H17)", || returned.wait_failure(WAIT_TIMEOUT / 100));
     assert!(matches!(*failure, Error::DeclaredLost { .. }), "{failure}");
 }
 
 #[test]
 fn a_lost_host_stops_when_it_dials_a_survivor_that_does_not_list_it() {
     let mut sites = Sites::new(3);
-    let mut hosts = sites.found(1..=1, |it| it);
+    let mut hosts = sites.bootstrap(1..=1, |it| it);
     append(&hosts[0], 1, 5);
     hosts.truncate(1);
     rescue(&hosts[0], &[2, 3]).expect("it survives");
@@ -96,7 +98,7 @@ fn a_lost_host_stops_when_it_dials_a_survivor_that_does_not_list_it() {
     let _survivor = sites.start(1);
     sites.urls.extend(lost);
     for returned in [2, 3].map(|host| sites.start(host)) {
-        let failure = wait_for("it ends (H17)", || returned.wait_failure(PATIENCE / 100));
+        let failure = wait_for("it ends (H17)", || returned.wait_failure(WAIT_TIMEOUT / 100));
         assert!(matches!(*failure, Error::DeclaredLost { by: 1 }), "{failure}");
     }
 }
@@ -153,15 +155,16 @@ fn a_host_whose_certificate_is_refused_is_not_lost() {
         let builder = sites.builder(host).transport(TcpOptions::new().tls(tls));
         builder.start(sites.lists(host)).expect("it starts")
     });
-    let planned = hosts[0].plan_rescue([2], PATIENCE).wait();
+    let planned = hosts[0].plan_rescue([2], WAIT_TIMEOUT).wait();
     assert!(matches!(planned, Err(Error::HostAnswers { host: 2 })), "{planned:?} (H17)");
 }
 
 #[test]
 fn hosts_restart_from_copies_of_different_ages() {
     let sites = Sites::new(3);
-    let mut hosts = sites.found(1..=2, |it| it);
+    let mut hosts = sites.bootstrap(1..=2, |it| it);
     let copy_of = |host: u32| sites.dir.path().join(format!("copy-{host}"));
+
     for host in 1..=3 {
         append(&hosts[0], 1, host.into());
         append(&hosts[0], 2, host.into());
@@ -171,12 +174,14 @@ fn hosts_restart_from_copies_of_different_ages() {
         wait_until("the others have met the later start", || hosts[2].status().linked.len() == 2);
     }
     hosts.clear();
+
     for host in 1..=3 {
         replace(&sites.path(host), &copy_of(host));
         let builder = sites.builder(host).restore_directory("the first");
         hosts.push(builder.start(sites.lists(host)).expect("it starts"));
     }
     assert_eq!(rescue(&hosts[0], &[]).expect("all answer").groups.len(), 2);
+
     for group in 1..=2 {
         append(&hosts[0], group, 4);
         let mut commands = sites.lists(1).commands(group);

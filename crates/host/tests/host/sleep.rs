@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use oarlock_host::ManualHost;
+use oarlock_host::raftnode::error::AskError;
+use oarlock_host::raftnode::status::Role;
 use oarlock_host::raftnode::transport::MemNetwork;
 use oarlock_host::raftnode::wal::{self, testing::SimDisk};
-use oarlock_host::raftnode::{AskError, Role};
 
 use crate::support::{
     Lists, Quirk, Sites, append, leader, log_options, steady, wait_asleep, wait_until,
@@ -16,16 +17,16 @@ use crate::support::{
 #[test]
 fn idle_groups_get_no_pass_and_hold_no_entries_and_a_call_wakes_them() {
     let sites = Sites::new(3);
-    let hosts = sites.found(1..=30, steady);
+    let hosts = sites.bootstrap(1..=30, steady);
     for round in 1..=2 {
         for group in 1..=30 {
             assert!(append(&hosts[round], group, 5) >= round as u64);
         }
         wait_asleep(&hosts);
         let passes = || hosts.iter().map(|host| host.status().passes).sum::<u64>();
-        wait_until("ten beats pass without a pass (H7)", || {
-            let (before, rows) = (passes(), hosts[0].status().rows_sent);
-            wait_until("the host beats", || hosts[0].status().rows_sent > rows + 20);
+        wait_until("ten heartbeats pass without a pass (H7)", || {
+            let (before, messages) = (passes(), hosts[0].status().rows_sent);
+            wait_until("the host heartbeats", || hosts[0].status().rows_sent > messages + 20);
             passes() == before
         });
         assert!(hosts.iter().all(|host| host.status().memory.cache == 0));
@@ -52,7 +53,7 @@ fn a_question_to_the_leader_times_out_on_a_quiesced_member() {
 #[test]
 fn a_leader_that_is_cut_off_in_its_sleep_steps_down_and_is_replaced() {
     let sites = Sites::new(3);
-    let hosts = sites.found(1..=1, |it| it);
+    let hosts = sites.bootstrap(1..=1, |it| it);
     wait_asleep(&hosts);
     let old = leader(&hosts, 1);
     let (cut, others): (Vec<_>, Vec<_>) =
@@ -81,7 +82,7 @@ fn a_host_with_a_stuck_worker_loses_its_links() {
     wait_until("it begins again", || hosts[1].status().linked == [1]);
 }
 
-/// Two hosts on a simulated clock. The second sends beats and answers hellos, but runs no node.
+/// Two hosts on a simulated clock. The second sends heartbeats and answers hellos, but runs no node.
 struct Unanswered {
     hosts: [ManualHost<Lists>; 2],
     millis: Arc<AtomicU64>,

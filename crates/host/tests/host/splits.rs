@@ -2,18 +2,19 @@
 
 use assert_matches::assert_matches;
 use oarlock_host::grouplog::{LogBatch, LogStore};
-use oarlock_host::raftnode::{NodeEnd, NodeError};
+use oarlock_host::raftnode::NodeEnd;
+use oarlock_host::raftnode::error::NodeError;
 use oarlock_host::{Error, Group, Host};
 
 use crate::support::{
-    Lists, PATIENCE, Quirk, Sites, add_voter, append, leader, split, wait_asleep, wait_for,
+    Lists, Quirk, Sites, WAIT_TIMEOUT, add_voter, append, leader, split, wait_asleep, wait_for,
     wait_until,
 };
 
 #[test]
 fn a_lagging_host_applies_several_splits_without_a_snapshot() {
     let sites = Sites::new(3);
-    let mut hosts = sites.found(1..=1, |it| it);
+    let mut hosts = sites.bootstrap(1..=1, |it| it);
     for host in 1..=3 {
         for group in 2..=4 {
             sites.lists(host).set(group, Quirk::RefusesInvitation, true);
@@ -86,6 +87,7 @@ fn a_split_into_an_id_that_is_taken_pauses_the_parent_and_spares_the_other_group
     append(&host, 2, 7);
     append(&host, 1, 5);
     assert_matches!(host.rename_child(1), Err(Error::NotPaused { group: 1 }));
+
     parent.propose(split(2)).wait().expect_err("it cannot be applied (H9)");
     let NodeEnd::Failed(error) = parent.until_end().wait().expect("it ends") else {
         panic!("it has failed")
@@ -93,9 +95,11 @@ fn a_split_into_an_id_that_is_taken_pauses_the_parent_and_spares_the_other_group
     let NodeError::Apply { source, .. } = &*error else { panic!("{error:?}") };
     assert_matches!(source.downcast_ref(), Some(Error::ChildExists { group: 2 }));
     assert_eq!(append(&host, 2, 8), 2);
+
     let child = wait_for("it is renamed", || host.rename_child(1).ok());
     wait_until("it has split", || host.group(child).is_ok());
     assert_eq!([1, 2, child].map(|group| append(&host, group, 9)), [2, 3, 2]);
+
     drop(host);
     let host = sites.start(1);
     assert_eq!([1, 2, child].map(|group| append(&host, group, 9)), [3, 4, 3]);
@@ -154,7 +158,7 @@ fn a_childs_tombstone_applies_only_to_its_own_split() {
 
 #[test]
 fn a_split_of_a_version_without_a_journal_keeps_its_effect() {
-    use oarlock_host::raftnode::SnapshotMark;
+    use oarlock_host::raftnode::storage::SnapshotMark;
 
     let sites = Sites::new(1);
     drop(host_with_a_removed_child(&sites));
@@ -274,14 +278,14 @@ fn a_member_that_fails_after_its_removal_waits_for_a_restart_or_a_second_removal
 
 /// Group 1 of three hosts splits onto the id 2, which belongs to another child on host 3. That host pauses its member.
 fn collide_on_host_3(sites: &Sites) -> Vec<Host<Lists>> {
-    let hosts = sites.found(1..=1, |it| it);
+    let hosts = sites.bootstrap(1..=1, |it| it);
     let other = hosts[2].create(5, [3]).expect("it is founded");
     append(&hosts[2], 5, 9);
     other.propose(split(2)).wait().expect("it splits");
     append(&hosts[2], 1, 5);
     let parent = hosts[0].group(1).expect("it runs");
     wait_until("it splits", || {
-        let _ = parent.propose_by(split(2), std::time::Instant::now() + PATIENCE / 12).wait();
+        let _ = parent.propose_by(split(2), std::time::Instant::now() + WAIT_TIMEOUT / 12).wait();
         parent.read_index().wait().is_ok() && hosts[0].group(2).is_ok()
     });
     wait_for("host 3 pauses", || hosts[2].group(1).ok()?.end());
@@ -326,7 +330,7 @@ fn new_group_ids_differ_although_the_program_seeds_fastrand() {
 
 /// Host 1 has split the child 2 off group 1. The state machines of the other two hang before that entry.
 fn split_on_one_of_three(sites: &Sites) -> Vec<Host<Lists>> {
-    let hosts = sites.found(1..=1, |it| it);
+    let hosts = sites.bootstrap(1..=1, |it| it);
     for host in hosts.iter() {
         _ = append(host, 1, 5);
     }
@@ -389,7 +393,7 @@ fn a_first_snapshot_that_is_not_restored_stays_reserved_across_restarts() {
     let (first, second, lists) = (sites.start(1), sites.start(2), sites.lists(2));
     first.create(7, [1]).expect("it is founded");
     lists.set(7, Quirk::FailsToRestore, true);
-    let moving = first.move_member(7, 1, 2, PATIENCE);
+    let moving = first.move_member(7, 1, 2, WAIT_TIMEOUT);
     wait_for("the restore fails", || second.group(7).ok()?.end());
     drop(second);
     lists.take_accepted();

@@ -7,17 +7,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use oarlock_host::grouplog::{Options, wal};
+use oarlock_host::raftnode::status::{Observer, Role, Vitals};
 use oarlock_host::raftnode::{
-    ApplyError, Committed, NodeBuilder, Observer, RestoreError, Role, SnapshotId, SnapshotView,
-    Vitals,
+    ApplyError, Committed, NodeBuilder, RestoreError, SnapshotId, SnapshotView,
 };
 use oarlock_host::{
     Config, Group, Host, HostBuilder, Machines, NodeHandle, StateMachine, group_config,
 };
+pub(crate) use oarlock_ports::{wait_for, wait_until};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A fault or special behaviour of a group's state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -186,6 +187,10 @@ impl StateMachine for List {
         self.0.0.commands.lock().insert(self.1, commands);
         Ok(())
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 struct View(Lists, u64, Vec<u64>);
@@ -206,7 +211,7 @@ pub(crate) fn config() -> Config {
     group_config()
         .heartbeat_interval(Duration::from_millis(50))
         .max_request_bytes(64 << 10)
-        .request_timeout(PATIENCE)
+        .request_timeout(WAIT_TIMEOUT)
 }
 
 /// A configuration for tests that need stable leaders. A busy machine can delay a host beyond the usual election
@@ -260,7 +265,7 @@ impl Sites {
     }
 
     /// Starts the hosts 1 to 3, with these groups.
-    pub(crate) fn found(
+    pub(crate) fn bootstrap(
         &self,
         groups: impl Iterator<Item = u64> + Clone,
         change: impl Fn(HostBuilder) -> HostBuilder,
@@ -276,41 +281,19 @@ impl Sites {
     }
 }
 
-#[track_caller]
-pub(crate) fn wait_for<T>(what: &str, found: impl FnMut() -> Option<T>) -> T {
-    let patience = if option_env!("OARLOCK_PLANTED").is_some() { PATIENCE / 6 } else { PATIENCE };
-    wait_within(patience, what, found)
-}
-
-#[track_caller]
-fn wait_within<T>(patience: Duration, what: &str, mut found: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + patience;
-    loop {
-        if let Some(found) = found() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "waited in vain until {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
-#[track_caller]
-pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    wait_for(what, || holds().then_some(()));
-}
-
 /// Waits until all members of these hosts know a leader, and sleep.
 #[track_caller]
 pub(crate) fn wait_asleep(hosts: &[Host<Lists>]) {
     // Do not shorten this wait under a planted bug, because a split vote with the long election timeout takes up to ten
     // seconds.
-    wait_within(PATIENCE, "all groups sleep (H7)", || {
+    let slept = oarlock_ports::poll(WAIT_TIMEOUT, || {
         hosts
             .iter()
             .map(Host::status)
             .all(|it| it.asleep == it.groups && it.leaderless == 0)
             .then_some(())
     });
+    assert!(slept.is_some(), "waited in vain until all groups sleep (H7)");
 }
 
 pub(crate) fn leader(hosts: &[Host<Lists>], group: u64) -> NodeHandle<u64> {
@@ -322,14 +305,15 @@ pub(crate) fn leader(hosts: &[Host<Lists>], group: u64) -> NodeHandle<u64> {
 pub(crate) fn add_voter(host: &Host<Lists>, group: u64, to: u32) -> u64 {
     let cluster = host.add_member(group, to).expect("it runs").wait().expect("it is added");
     let id = cluster.members().map(|member| member.id).max().expect("it has members");
-    host.group(group).expect("it runs").until_voter(id, PATIENCE).wait().expect("it catches up")
+    host.group(group).expect("it runs").until_voter(id, WAIT_TIMEOUT).wait().expect("it catches up")
 }
 
 /// Appends a command, and returns the length of the list. A leader change may duplicate the command.
 #[track_caller]
 pub(crate) fn append(host: &Host<Lists>, group: u64, command: u64) -> u64 {
     let node = host.group(group).expect("it runs");
-    let propose =
-        || node.propose_by(command.to_le_bytes().to_vec(), Instant::now() + PATIENCE / 12).wait();
+    let propose = || {
+        node.propose_by(command.to_le_bytes().to_vec(), Instant::now() + WAIT_TIMEOUT / 12).wait()
+    };
     wait_for(&format!("group {group} takes a write"), || propose().ok()).output
 }

@@ -6,7 +6,7 @@ use fastrand::Rng;
 
 use crate::fleet::Fleet;
 use crate::ledger::{CHILD, ORIGINAL, SECOND_CHILD, encode};
-use crate::lives::{PARENT, founded, hold_followers, write};
+use crate::lives::{PARENT, bootstrapped, hold_followers, write};
 use crate::{LIFE_SEEDS, Seen, assert_covers, run_seeds, seeds};
 
 const HOSTS: [u32; 3] = [1, 2, 3];
@@ -91,7 +91,7 @@ fn split_without_one(fleet: &mut Fleet, tail: Tail, random: &mut Rng) -> (u32, [
 }
 
 fn miss_a_split(seed: u64) -> Seen {
-    let (mut fleet, mut random) = (founded(&HOSTS, seed), Rng::with_seed(!seed));
+    let (mut fleet, mut random) = (bootstrapped(&HOSTS, seed), Rng::with_seed(!seed));
     let (tail, name) = TAILS[seed as usize % TAILS.len()];
     let (away, mut others) = split_without_one(&mut fleet, tail, &mut random);
     let (mut seen, mut heir) = (Seen::new(), CHILD);
@@ -136,7 +136,7 @@ fn a_host_that_has_missed_a_split_and_a_deletion_completes_the_childs_majority()
 /// The leader and one follower have committed a second split. The other follower knows only of the first.
 #[test]
 fn a_removed_parent_with_a_second_split_stays_despite_an_invitation_to_the_first_child() {
-    let mut fleet = founded(&HOSTS, 0);
+    let mut fleet = bootstrapped(&HOSTS, 0);
     let (leader, followers) = hold_followers(&mut fleet, &HOSTS);
     let (away, inviter) = (followers[0], followers[1]);
     fleet.held.remove(&inviter);
@@ -169,7 +169,7 @@ fn a_removed_parent_stays_despite_an_invitation_to_a_child_that_never_had_a_lead
 }
 
 fn lose_the_inviter(seed: u64) -> Seen {
-    let (mut fleet, mut random) = (founded(&HOSTS, seed), Rng::with_seed(!seed));
+    let (mut fleet, mut random) = (bootstrapped(&HOSTS, seed), Rng::with_seed(!seed));
     let (inviter, followers) = hold_followers(&mut fleet, &HOSTS);
     let (away, third) = (followers[0], followers[1]);
     commit(&mut fleet, inviter, PARENT, &[8]);

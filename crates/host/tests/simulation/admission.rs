@@ -10,11 +10,11 @@ use crate::fleet::Fleet;
 use crate::ledger::{CHILD, ORIGINAL, encode};
 
 /// Lists three hosts. The given ones have connected, and have bootstrapped group 1.
-fn founded(hosts: &[u32], seed: u64) -> Fleet {
+fn bootstrapped(hosts: &[u32], seed: u64) -> Fleet {
     let mut fleet = Fleet::new(3, seed);
     fleet.start(hosts);
     fleet.meet();
-    fleet.found(1, hosts);
+    fleet.bootstrap(1, hosts);
     fleet
 }
 
@@ -33,7 +33,7 @@ fn one_refusal_stops_an_empty_directory_for_good_even_after_a_crash() {
 
 #[test]
 fn an_empty_directory_joins_only_after_all_probes_end_or_time_out() {
-    let mut fleet = founded(&[1], 1);
+    let mut fleet = bootstrapped(&[1], 1);
     fleet.start(&[2]);
     fleet.network.hang_dial((2, 3));
     fleet.add(1, 1, 2);
@@ -46,7 +46,7 @@ fn an_empty_directory_joins_only_after_all_probes_end_or_time_out() {
 
 #[test]
 fn a_wiped_majority_bootstraps_nothing_once_a_survivor_has_answered() {
-    let mut fleet = founded(&[1, 2, 3], 1);
+    let mut fleet = bootstrapped(&[1, 2, 3], 1);
     fleet.partition(&[3]);
     let _right = [1, 2].map(|host| fleet.wipe(host));
     fleet.start(&[1, 2]);
@@ -59,11 +59,11 @@ fn a_wiped_majority_bootstraps_nothing_once_a_survivor_has_answered() {
 
 #[test]
 fn a_wiped_host_that_has_bootstrapped_stops_when_most_others_object() {
-    let mut fleet = founded(&[1, 2, 3], 1);
+    let mut fleet = bootstrapped(&[1, 2, 3], 1);
     fleet.partition(&[1]);
     fleet.wipe(1);
     fleet.start(&[1]);
-    fleet.found(2, &[1]);
+    fleet.bootstrap(2, &[1]);
     fleet.partition(&[3]);
     fleet.steps(10);
     assert!(fleet.failure(1).is_none());
@@ -75,8 +75,8 @@ fn a_wiped_host_that_has_bootstrapped_stops_when_most_others_object() {
 #[test]
 fn a_foreign_directory_stops_no_other_host_in_any_handshake_order() {
     for cut_off_first in [2, 3] {
-        let mut fleet = founded(&[1, 2], 1);
-        fleet.mount(3, founded(&[1, 2, 3], 2).copy(3));
+        let mut fleet = bootstrapped(&[1, 2], 1);
+        fleet.mount(3, bootstrapped(&[1, 2, 3], 2).copy(3));
         fleet.partition(&[cut_off_first]);
         fleet.start(&[1, 3]);
         fleet.steps(10);
@@ -84,13 +84,13 @@ fn a_foreign_directory_stops_no_other_host_in_any_handshake_order() {
         fleet.steps(10);
         assert!(fleet.failure(1).or_else(|| fleet.failure(2)).is_none(), "(H2)");
         assert_eq!(fleet.host(1).status().linked, [2]);
-        fleet.found(2, &[1, 2]);
+        fleet.bootstrap(2, &[1, 2]);
     }
 }
 
 #[test]
 fn hosts_on_wrong_directories_do_not_outvote_one_that_knows_the_right_ones() {
-    let (mut fleet, other) = (founded(&[1, 2, 3], 1), founded(&[1, 2, 3], 2));
+    let (mut fleet, other) = (bootstrapped(&[1, 2, 3], 1), bootstrapped(&[1, 2, 3], 2));
     let _right = [2, 3].map(|host| fleet.mount(host, other.copy(host)));
     fleet.start(&[2, 3]);
     fleet.steps(10);
@@ -99,7 +99,7 @@ fn hosts_on_wrong_directories_do_not_outvote_one_that_knows_the_right_ones() {
 
 /// Restarts host 1 on a stale copy of its directory. Host 3 has seen a later start of host 1, but host 2 has not.
 fn with_two_copies() -> Fleet {
-    let mut fleet = founded(&[1, 2, 3], 1);
+    let mut fleet = bootstrapped(&[1, 2, 3], 1);
     let copy = fleet.copy(1);
     fleet.partition(&[2]);
     fleet.start(&[1]);
@@ -132,13 +132,13 @@ fn one_objection_does_not_stop_a_host_that_runs_with_a_majority() {
 
 #[test]
 fn a_removal_in_another_history_destroys_no_member() {
-    let mut fleet = founded(&[1], 1);
+    let mut fleet = bootstrapped(&[1], 1);
     fleet.start(&[2]);
     fleet.add_voter(1, 1, 2);
     fleet.partition(&[2]);
     fleet.wipe(1);
     fleet.start(&[1, 3]);
-    fleet.found(1, &[1]);
+    fleet.bootstrap(1, &[1]);
     let namesake = fleet.add(1, 1, 2);
     let removed = fleet.node(1, 1).expect("it runs").change_members(Change::Remove(namesake));
     fleet.until("it is removed", |_| removed.is_ready());
@@ -152,17 +152,18 @@ fn a_removal_in_another_history_destroys_no_member() {
 
 #[test]
 fn a_deletion_in_another_history_destroys_no_member() {
-    let mut fleet = founded(&[1], 1);
+    let mut fleet = bootstrapped(&[1], 1);
     fleet.start(&[2]);
     fleet.add_voter(1, 1, 2);
     fleet.partition(&[2]);
     fleet.wipe(1);
     fleet.start(&[1, 3]);
-    fleet.found(1, &[1]);
+    fleet.bootstrap(1, &[1]);
     fleet.add_voter(1, 1, 3);
+
     // Group 2 on host 2 has a different cluster id than on host 3, and no history id.
     let namesake = fleet.create(2, 2, &[2, 3]).expect("it is admitted");
-    fleet.found(2, &[3]);
+    fleet.bootstrap(2, &[3]);
     fleet.ledger.lock().deleted.insert(2);
     let _calls =
         [1, 2].map(|group| fleet.host(3).remove_everywhere(group, std::time::Duration::MAX));
@@ -176,18 +177,20 @@ fn a_deletion_in_another_history_destroys_no_member() {
 fn a_removed_member_does_not_wait_for_a_peer_of_another_history() {
     let mut fleet = Fleet::new(3, 1);
     fleet.start(&[1, 2]);
-    fleet.found(1, &[1]);
+    fleet.bootstrap(1, &[1]);
     fleet.add_voter(1, 1, 2);
     let [_, earlier] = [1, 2].map(|host| fleet.wipe(host));
+
     // Host 3 never connects to the wiped host 2, so it later accepts host 2's original directory.
     fleet.network.0.lock().cuts = [(2, 3), (3, 2)].into_iter().collect();
     fleet.start(&[1, 2, 3]);
-    fleet.found(1, &[1]);
+    fleet.bootstrap(1, &[1]);
     for host in 2..=3 {
         fleet.add_voter(1, 1, host);
     }
     let node = fleet.node(3, 1).expect("it runs");
     let _transfer = fleet.node(1, 1).expect("it runs").transfer_leader(node.id());
+
     fleet.until("host 3 leads", |it| it.leader(&[3], 1).is_some());
     fleet.stop(1);
     fleet.mount(2, earlier);
@@ -205,7 +208,7 @@ fn a_removed_member_does_not_wait_for_a_peer_of_another_history() {
 #[test]
 fn the_members_of_a_child_derive_one_history_from_their_parents() {
     let [one, other] = [1, 2].map(|seed| {
-        let mut fleet = founded(&[1, 2], seed);
+        let mut fleet = bootstrapped(&[1, 2], seed);
         let parent = fleet.node(1, 1).expect("it runs");
         let _split = parent.propose(encode(ORIGINAL, CHILD));
         fleet.until("the child is led", |it| it.leader(&[1, 2], CHILD).is_some());
@@ -225,5 +228,5 @@ fn two_of_three_founders_raise_the_machine_level_but_the_history_id_needs_all() 
     fleet.until("the level rises", |_| node.cluster().levels() == Levels::new(4, 1));
     fleet.steps(40);
     fleet.start(&[3]);
-    fleet.found(1, &[1, 2, 3]);
+    fleet.bootstrap(1, &[1, 2, 3]);
 }

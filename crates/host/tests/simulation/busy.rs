@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use oarlock_host::{Error, NodeHandle, host_of};
 
-use crate::fleet::{Fleet, PATIENCE, STEP};
+use crate::fleet::{Fleet, STEP, WAIT_TIMEOUT};
 use crate::ledger::{ORIGINAL, encode};
 
 const HOSTS: [u32; 3] = [1, 2, 3];
@@ -75,7 +75,7 @@ fn slow_workers_do_not_make_a_write_take_more_messages() {
     const GROUPS: u64 = 192;
     let (mut fleet, leaders) = asleep(GROUPS);
     let terms = || leaders.iter().map(|it| it.vitals().term).collect::<Vec<_>>();
-    let (first_terms, far) = (terms(), *fleet.clock.lock() + STEP * 100 * PATIENCE);
+    let (first_terms, far) = (terms(), *fleet.clock.lock() + STEP * 100 * WAIT_TIMEOUT);
     let propose = |leader: &NodeHandle<u64>| leader.propose_by(encode(ORIGINAL, 7), far);
     let mut calls: Vec<_> = leaders.iter().map(propose).collect();
 
@@ -83,7 +83,7 @@ fn slow_workers_do_not_make_a_write_take_more_messages() {
     let mut run = |fleet: &mut Fleet, rounds: u64| {
         let sent = |fleet: &Fleet| HOSTS.map(|it| fleet.host(it).status().rows_sent).iter().sum();
         let (before, mut writes): (u64, u64) = (sent(fleet), 0);
-        for _ in 0..PATIENCE {
+        for _ in 0..WAIT_TIMEOUT {
             fleet.step();
             for (call, leader) in calls.iter_mut().zip(&leaders).filter(|it| it.0.is_ready()) {
                 std::mem::replace(call, propose(leader)).wait().expect("no host fails");
@@ -203,8 +203,8 @@ fn a_busy_leader_learns_which_follower_could_not_lead() {
         write(&mut fleet, &leaders, 2 * TIMEOUT);
         let stopped = leaders[0].request_shutdown(STEP * TIMEOUT);
         fleet.until("it has handed over", |_| stopped.is_ready());
-        let sound = &followers[1 - hung];
-        assert_eq!(sound.leader(), sound.id(), "(H25)");
+        let healthy = &followers[1 - hung];
+        assert_eq!(healthy.leader(), healthy.id(), "(H25)");
     }
 }
 

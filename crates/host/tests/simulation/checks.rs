@@ -2,8 +2,9 @@
 
 use oarlock_host::Error;
 use oarlock_host::grouplog::LogStore;
+use oarlock_host::raftnode::error::{NodeError, StartError};
+use oarlock_host::raftnode::status::Role;
 use oarlock_host::raftnode::wal::testing::SimDisk;
-use oarlock_host::raftnode::{NodeError, Role, StartError};
 
 use crate::machine::MACHINE_FAULT;
 use crate::world::{World, open_log};

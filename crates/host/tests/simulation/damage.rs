@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Instant;
 
 use oarlock_host::grouplog::{self, GroupLog};
-use oarlock_host::raftnode::wal::{self, testing::SimDisk, vfs::Vfs};
-use oarlock_host::raftnode::{LogError, LogStore};
+use oarlock_host::raftnode::storage::{LogError, LogStore};
+use oarlock_host::raftnode::wal::{self, Vfs, testing::SimDisk};
 use oarlock_host::{Error, ManualHost};
 
 use crate::machine::{Lists, Observed};

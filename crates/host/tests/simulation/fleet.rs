@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use oarlock_host::raftnode::Role;
+use oarlock_host::raftnode::status::Role;
 use oarlock_host::raftnode::wal::testing::{SimDisk, Unsynced};
 use oarlock_host::{
     Config, Error, Host, HostBuilder, ManualHost, NodeHandle, group_config, host_of,
@@ -18,7 +18,7 @@ use crate::world::log_options;
 
 pub(crate) const STEP: Duration = Duration::from_millis(50);
 /// The timeout of every wait, in steps.
-pub(crate) const PATIENCE: u32 = 2000;
+pub(crate) const WAIT_TIMEOUT: u32 = 2000;
 
 pub(crate) struct Directory {
     pub(crate) disk: SimDisk,
@@ -171,7 +171,7 @@ impl Fleet {
             }
         }
 
-        // Exchange messages several times per step, since each step costs ticks and beats.
+        // Exchange messages several times per step, since each step costs ticks and heartbeats.
         for _ in 0..4 {
             self.network.step(self.now, |_| true);
             let mut has_worked = false;
@@ -201,7 +201,7 @@ impl Fleet {
 
     #[track_caller]
     pub(crate) fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
-        for _ in 0..PATIENCE {
+        for _ in 0..WAIT_TIMEOUT {
             if holds(self) {
                 return;
             }
@@ -231,7 +231,7 @@ impl Fleet {
     }
 
     /// Bootstraps a group, and waits until all founders know its history.
-    pub(crate) fn found(&mut self, group: u64, founders: &[u32]) {
+    pub(crate) fn bootstrap(&mut self, group: u64, founders: &[u32]) {
         let nodes: Vec<_> = founders
             .iter()
             .map(|host| self.create(*host, group, founders).expect("it is admitted"))
@@ -256,7 +256,7 @@ impl Fleet {
     }
 
     pub(crate) fn move_voter(&mut self, group: u64, from: u32, to: u32) {
-        let moved = self.host(from).move_member(group, from, to, STEP * PATIENCE);
+        let moved = self.host(from).move_member(group, from, to, STEP * WAIT_TIMEOUT);
         self.until("it has moved", |_| moved.is_ready());
         moved.wait().expect("both run");
     }

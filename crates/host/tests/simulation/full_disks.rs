@@ -1,10 +1,12 @@
 //! A disk that is nearly full refuses commands, and nothing else (H21, O50).
 
+use oarlock_host::raftnode::error::Busy;
 use oarlock_host::raftnode::raft::eraftpb::Entry;
-use oarlock_host::raftnode::{Busy, LogBatch, LogStore, Pending, ProposeError};
+use oarlock_host::raftnode::storage::{LogBatch, LogStore};
+use oarlock_host::raftnode::{Pending, ProposeError};
 use oarlock_host::{NodeHandle, host_of};
 
-use crate::fleet::{Fleet, PATIENCE, STEP};
+use crate::fleet::{Fleet, STEP, WAIT_TIMEOUT};
 use crate::ledger::{CHILD, ORIGINAL, encode};
 
 const HOSTS: [u32; 3] = [1, 2, 3];
@@ -20,7 +22,7 @@ impl Disks {
         fleet.start(&HOSTS);
         fleet.meet();
         for group in 1..=2 {
-            fleet.found(group, &HOSTS);
+            fleet.bootstrap(group, &HOSTS);
         }
         let mut disks = Self(fleet);
         disks.step();
@@ -42,12 +44,15 @@ impl Disks {
 
     #[track_caller]
     fn until(&mut self, what: &str, mut holds: impl FnMut(&mut Self) -> bool) {
-        assert!((0..PATIENCE).any(|_| (self.step(), holds(self)).1), "waited in vain until {what}");
+        assert!(
+            (0..WAIT_TIMEOUT).any(|_| (self.step(), holds(self)).1),
+            "waited in vain until {what}"
+        );
     }
 
     fn answer<T, E>(&mut self, pending: Pending<T, E>) -> Result<T, E>
     where
-        E: oarlock_host::raftnode::Abandoned,
+        E: oarlock_host::raftnode::error::Abandoned,
     {
         self.until("it is answered", |_| pending.is_ready());
         pending.wait()
@@ -92,6 +97,7 @@ fn full_disks_refuse_only_writes_and_recover_when_a_group_is_removed() {
     let leader = host_of(disks.0.leader(&HOSTS, 1).expect("it has one").id());
     disks.0.partition(&[leader]);
     let other = leader % 3 + 1;
+
     for group in 1..=2 {
         disks.until("a majority reads (H21)", |it| {
             it.answer(it.node(other, group).read_index()).is_ok()
@@ -100,8 +106,9 @@ fn full_disks_refuse_only_writes_and_recover_when_a_group_is_removed() {
     disks.0.partition(&[]);
     disks.assert_all_run();
     assert_eq!(disks.write(other, 1), Err(FULL));
+
     disks.0.ledger.lock().deleted.insert(2);
-    let removed = disks.0.host(other).remove_everywhere(2, STEP * PATIENCE);
+    let removed = disks.0.host(other).remove_everywhere(2, STEP * WAIT_TIMEOUT);
     disks.answer(removed).expect("all have room for that (H21)");
     for host in HOSTS {
         disks.until("it takes writes again (H21)", |it| it.write(host, 1).is_ok());
@@ -153,7 +160,7 @@ fn a_full_leader_refuses_no_forward_while_it_transfers_its_leadership() {
 #[test]
 fn a_group_whose_write_found_no_space_restarts_by_itself() {
     let mut disks = Disks::new();
-    disks.0.found(3, &[1]);
+    disks.0.bootstrap(3, &[1]);
     disks.limit(1, Some(0));
     let node = disks.node(1, 3);
     let _burst: Vec<_> = (0..200).map(|_| node.propose(command())).collect();
@@ -176,10 +183,12 @@ fn a_parent_whose_fork_found_no_space_completes_its_split_when_there_is_room() {
     for _ in 0..500 {
         disks.step(); // the first restarts fail too
     }
+
     for host in HOSTS {
         assert!(disks.0.node(host, CHILD).is_none(), "the child had room");
         disks.limit(host, None);
     }
+
     for host in HOSTS {
         disks.until("it splits (H21)", |it| it.0.node(host, CHILD).is_some());
     }
@@ -193,7 +202,7 @@ fn a_parent_whose_fork_found_no_space_completes_its_split_when_there_is_room() {
 /// many entries there was room for.
 fn join_after(limit: u64) -> u64 {
     let mut disks = Disks::new();
-    disks.0.found(3, &[1]);
+    disks.0.bootstrap(3, &[1]);
     disks.write(1, 3).expect("it has room");
     disks.limit(3, Some(0));
     let mut filler = disks.0.processes[&3].log().create_group(99, 3).expect("it has room");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use oarlock_host::grouplog::GroupLog;
-use oarlock_host::raftnode::LogStore;
+use oarlock_host::raftnode::storage::LogStore;
 
 /// A group, and one of its members.
 type Member = (u64, u64);

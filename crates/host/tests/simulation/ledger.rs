@@ -5,8 +5,9 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use oarlock_host::raftnode::membership::Cluster;
+use oarlock_host::raftnode::requests::Reply;
 use oarlock_host::raftnode::{
-    ApplyError, Committed, NodeBuilder, Reply, RestoreError, SnapshotId, SnapshotView,
+    ApplyError, Committed, NodeBuilder, RestoreError, SnapshotId, SnapshotView,
 };
 use oarlock_host::{Group, Machines, StateMachine};
 use parking_lot::Mutex;
@@ -179,6 +180,10 @@ impl StateMachine for Machine {
 
     fn max_level(&self) -> u32 {
         1
+    }
+
+    fn applied_index(&self) -> u64 {
+        0
     }
 }
 

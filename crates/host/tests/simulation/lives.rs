@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use fastrand::Rng;
-use oarlock_host::raftnode::Role;
+use oarlock_host::raftnode::status::Role;
 use oarlock_host::{Error, host_of};
 
 use crate::Seen;
-use crate::fleet::{Fleet, PATIENCE, STEP};
+use crate::fleet::{Fleet, STEP, WAIT_TIMEOUT};
 use crate::ledger::{CHILD, ORIGINAL, encode};
 
 pub(crate) const PARENT: u64 = 1;
 
-pub(crate) fn founded(hosts: &[u32], seed: u64) -> Fleet {
+pub(crate) fn bootstrapped(hosts: &[u32], seed: u64) -> Fleet {
     let mut fleet = Fleet::new(hosts.len() as u32, seed);
     fleet.start(hosts);
-    fleet.found(PARENT, hosts);
+    fleet.bootstrap(PARENT, hosts);
     fleet.meet();
     fleet.until("it is led", |it| it.leader(hosts, PARENT).is_some());
     fleet
@@ -24,7 +24,7 @@ pub(crate) fn founded(hosts: &[u32], seed: u64) -> Fleet {
 
 #[track_caller]
 pub(crate) fn write(fleet: &mut Fleet, host: u32, group: u64, what: &str) {
-    for _ in 0..PATIENCE / 20 {
+    for _ in 0..WAIT_TIMEOUT / 20 {
         let written = fleet.node(host, group).map(|it| it.propose(encode(ORIGINAL, 7)));
         for _ in 0..20 {
             if written.as_ref().is_none_or(|it| !it.is_ready()) {
@@ -85,7 +85,7 @@ fn assert_child_outlives(fleet: &mut Fleet, first: u32, others: &[u32]) {
 /// One host splits, the parent is deleted, and that host is lost. The others have not applied the split by then.
 pub(crate) fn delete_parent(seed: u64) -> Seen {
     let (hosts, mut random) = ([1, 2, 3], Rng::with_seed(!seed));
-    let (mut fleet, mut seen) = (founded(&hosts, seed), Seen::new());
+    let (mut fleet, mut seen) = (bootstrapped(&hosts, seed), Seen::new());
     let (first, mut others) = hold_followers(&mut fleet, &hosts);
     random.shuffle(&mut others);
 
@@ -137,7 +137,7 @@ fn a_removed_member_that_is_slow_to_apply_its_log_still_asks_its_peers() {
 
 fn restart_and_hold(held_steps: u32) {
     let hosts = [1, 2, 3];
-    let mut fleet = founded(&hosts, 0);
+    let mut fleet = bootstrapped(&hosts, 0);
     let (first, others) = hold_followers(&mut fleet, &hosts);
     fleet.partition(&others[1..]);
     split(&mut fleet, first, true);
@@ -159,7 +159,7 @@ fn restart_and_hold(held_steps: u32) {
 fn a_host_that_applies_an_entry_just_after_a_restore_knows_the_snapshots_members() {
     let mut fleet = Fleet::new(4, 0);
     fleet.start(&[1, 2, 3, 4]);
-    fleet.found(PARENT, &[1, 2, 3]);
+    fleet.bootstrap(PARENT, &[1, 2, 3]);
     write(&mut fleet, 3, PARENT, "the group serves");
     fleet.partition(&[3]);
     fleet.held.insert(3);
@@ -173,7 +173,7 @@ fn a_host_that_applies_an_entry_just_after_a_restore_knows_the_snapshots_members
     for host in [1, 2] {
         write(&mut fleet, host, PARENT, "the addition is applied");
         let node = fleet.node(host, PARENT).expect("it runs");
-        let compacted = node.compact_log(node.vitals().commit, STEP * PATIENCE);
+        let compacted = node.compact_log(node.vitals().commit, STEP * WAIT_TIMEOUT);
         fleet.until("the log is compacted", |_| compacted.is_ready());
         compacted.wait().expect("its disk works");
     }
@@ -209,7 +209,7 @@ fn take_id(fleet: &mut Fleet, host: u32, stays: bool) -> Option<u64> {
 pub(crate) fn collide(seed: u64) -> Seen {
     let mut random = Rng::with_seed(!seed);
     let hosts: Vec<u32> = (1..=[3, 3, 5][random.usize(..3)]).collect();
-    let (mut fleet, mut seen) = (founded(&hosts, seed), Seen::new());
+    let (mut fleet, mut seen) = (bootstrapped(&hosts, seed), Seen::new());
     fleet.ledger.lock().deleted.insert(CHILD);
     let count = random.usize(1..=hosts.len());
     let taken = random.choose_multiple(hosts.iter().copied(), count);
@@ -225,7 +225,7 @@ pub(crate) fn collide(seed: u64) -> Seen {
 
     let (mut paused, mut renamed, mut led) = (BTreeSet::from_iter(taken), None, BTreeSet::new());
     for step in 0.. {
-        assert!(step < PATIENCE, "the hosts {paused:?} have dropped the child's data (H14)");
+        assert!(step < WAIT_TIMEOUT, "the hosts {paused:?} have dropped the child's data (H14)");
         let (host, is_faulty) = (hosts[random.usize(..hosts.len())], step < 120);
         match random.u8(..40) {
             0 if is_faulty => fleet.start(&[host]),

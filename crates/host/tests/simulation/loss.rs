@@ -15,7 +15,7 @@ use crate::recovery::RECOVERY;
 use crate::world::{ELECTION_TIMEOUT, World};
 
 /// The timeout of each call, and how long the operator waits before the next remedy.
-const PATIENCE: Duration = ELECTION_TIMEOUT.saturating_mul(15);
+const WAIT_TIMEOUT: Duration = ELECTION_TIMEOUT.saturating_mul(15);
 
 impl World {
     /// Loses `host` permanently, if this run is meant to lose a host and has not lost one yet.
@@ -37,7 +37,7 @@ impl World {
         // A rescue touches no group that has a majority, so a needless call must do no harm.
         let is_worried = self.random.u8(..4) == 0;
         let mut rescued = BTreeSet::new();
-        if is_worried || !self.within(PATIENCE / 2, Self::has_leaders) {
+        if is_worried || !self.within(WAIT_TIMEOUT / 2, Self::has_leaders) {
             self.rescue(lost, &mut rescued);
         }
 
@@ -56,7 +56,7 @@ impl World {
                 }
             }
 
-            if !world.within(PATIENCE, Self::has_leaders) {
+            if !world.within(WAIT_TIMEOUT, Self::has_leaders) {
                 world.check_majorities();
                 let refusal = world.rescue(lost, &mut rescued);
                 return Some(format!("a group has no leader without host {lost}: {refusal:?}"));
@@ -90,7 +90,7 @@ impl World {
             stopped.map(|host| format!("host {host} does not run"))
         });
         let id = self.any_host();
-        let call = self.host(id)?.plan_rescue([lost], PATIENCE);
+        let call = self.host(id)?.plan_rescue([lost], WAIT_TIMEOUT);
         let plan = match self.wait(call) {
             Ok(plan) => plan,
             Err(error) => return Some(error),
@@ -99,7 +99,7 @@ impl World {
         let planned = plan.groups.iter().map(|rescue| rescue.group);
         self.lists.0.lock().splits.rescued.extend(planned.clone());
         rescued.extend(planned);
-        let call = self.host(id)?.rescue(&plan, PATIENCE);
+        let call = self.host(id)?.rescue(&plan, WAIT_TIMEOUT);
         match self.wait(call) {
             Ok(done) => {
                 self.count("rescues beside a lost host", 1);
@@ -130,7 +130,7 @@ impl World {
         for id in self.hosts() {
             let targets = self.hosts();
             let drain =
-                |host: &Host<Lists>| host.drain(lost, move |_| targets.clone(), PATIENCE / 3);
+                |host: &Host<Lists>| host.drain(lost, move |_| targets.clone(), WAIT_TIMEOUT / 3);
             let outcome =
                 self.host(id).map(drain).map_or(Err(Error::Stopped), |call| self.wait(call));
             let Err(error) = outcome else { continue };
@@ -194,7 +194,7 @@ impl World {
 
     /// The guide's last step. A removed member that still waits for the lost host gives up its last entries first.
     fn remove_host(&mut self, lost: u32) {
-        let overdue = self.now + PATIENCE;
+        let overdue = self.now + WAIT_TIMEOUT;
         self.settle(|world| {
             let (id, member) = world.hosts().into_iter().find_map(|id| {
                 let members = world.host(id)?.removed_members();

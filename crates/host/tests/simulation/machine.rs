@@ -6,9 +6,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use oarlock_host::raftnode::membership::Cluster;
+use oarlock_host::raftnode::status::Observer;
 use oarlock_host::raftnode::testing::witness::Witness;
 use oarlock_host::raftnode::{
-    ApplyError, Committed, NodeBuilder, Observer, RestoreError, SnapshotId, SnapshotView,
+    ApplyError, Committed, NodeBuilder, RestoreError, SnapshotId, SnapshotView,
 };
 use oarlock_host::{Group, Machines, StateMachine, host_of};
 use parking_lot::Mutex;

@@ -246,7 +246,7 @@ fn balancing_skips_silent_hosts_stopped_members_and_lower_priorities() {
 #[test]
 fn the_status_lists_under_replicated_sleeping_groups_without_waking_them() {
     let mut fleet = fleet_of(3, 3, 1..=6, 7);
-    fleet.found(7, &[1, 2]);
+    fleet.bootstrap(7, &[1, 2]);
     rest(&mut fleet);
     let short = |fleet: &Fleet, host| fleet.host(host).status().short_of_copies;
     assert!((1..=3).all(|host| short(&fleet, host).is_empty()));

@@ -14,7 +14,7 @@ use oarlock_host::raftnode::{Applied, Pending, ProposeError, ReadError};
 use oarlock_host::{Error, host_of};
 
 use crate::Seen;
-use crate::fleet::{Directory, Fleet, PATIENCE};
+use crate::fleet::{Directory, Fleet, WAIT_TIMEOUT};
 use crate::history::{ListCall, check_history};
 use crate::ledger::{Labelled, ORIGINAL, Tallies, encode};
 
@@ -64,8 +64,8 @@ impl Run {
     /// Bootstraps the groups. Host 2 then has a voter of each.
     fn grow(&mut self, hosts: &[u32], may_move: bool) {
         self.fleet.start(hosts);
-        self.fleet.found(GROWN, &[1]);
-        self.fleet.found(SHARED, &FOUNDERS);
+        self.fleet.bootstrap(GROWN, &[1]);
+        self.fleet.bootstrap(SHARED, &FOUNDERS);
         self.fleet.meet();
         if may_move && self.random.bool() {
             self.fleet.move_voter(GROWN, 1, 2);
@@ -222,7 +222,7 @@ impl Run {
     }
 
     fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
-        for _ in 0..PATIENCE {
+        for _ in 0..WAIT_TIMEOUT {
             if holds(self) {
                 return;
             }

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use oarlock_host::raftnode::error::ChangeMembersError;
 use oarlock_host::raftnode::membership::{Change, ChangeRequest, Cluster, Member, Profile};
-use oarlock_host::raftnode::{ChangeMembersError, Pending, ProposeError};
+use oarlock_host::raftnode::{Pending, ProposeError};
 use oarlock_host::{Awaited, Error, Stayed, host_of};
 
 use crate::machine::MACHINE_FAULT;

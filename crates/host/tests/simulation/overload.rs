@@ -4,7 +4,7 @@ use oarlock_host::raftnode::transport::QueueUsage;
 use oarlock_host::{Config, NodeHandle};
 
 use crate::bottleneck::Bottleneck;
-use crate::fleet::{Fleet, PATIENCE, STEP};
+use crate::fleet::{Fleet, STEP, WAIT_TIMEOUT};
 use crate::ledger::{ORIGINAL, encode};
 
 const HOSTS: [u32; 3] = [1, 2, 3];
@@ -97,7 +97,7 @@ impl NarrowLink {
         self.load(3, self.near.len(), 16);
         self.fleet.steps(3 * SECOND as u32);
         let compact =
-            |node: &NodeHandle<u64>| node.compact_log(node.vitals().commit, STEP * PATIENCE);
+            |node: &NodeHandle<u64>| node.compact_log(node.vitals().commit, STEP * WAIT_TIMEOUT);
         let calls: Vec<_> = self.near.iter().map(compact).collect();
         self.fleet.until("the logs are compacted", |_| calls.iter().all(|call| call.is_ready()));
         assert!(calls.into_iter().all(|call| call.wait().is_ok()));
@@ -290,6 +290,7 @@ fn the_groups_of_a_host_back_off_their_forwards_together() {
     let configure = |config: Config| config.request_timeout(STEP * 7 * SECOND as u32);
     let mut link = NarrowLink::new(GROUPS, QueueUsage::new(4096, 64 << 20), configure);
     link.transfer(1..=GROUPS, 3);
+
     let mut calls = Vec::new();
     for (step, node) in link.near.iter().cycle().take(62 * SECOND).enumerate() {
         if step == 2 * SECOND {
@@ -298,6 +299,7 @@ fn the_groups_of_a_host_back_off_their_forwards_together() {
         calls.push(node.propose(command(1000)));
         link.fleet.step();
     }
+
     link.fleet.until("all calls have ended", |_| calls.iter().all(|call| call.is_ready()));
     let copies = link.lane(|lane| lane.payload_bytes) as f64 / (calls.len() * 1000) as f64;
     let failed = calls.into_iter().filter_map(|call| call.wait().err()).count();
@@ -309,7 +311,7 @@ fn the_groups_of_a_host_back_off_their_forwards_together() {
 
 /// Host 3 leads all groups, and the lane to it is stalled.
 fn stalled_forwards(groups: u64) -> NarrowLink {
-    let configure = |config: Config| config.request_timeout(STEP * PATIENCE);
+    let configure = |config: Config| config.request_timeout(STEP * WAIT_TIMEOUT);
     let mut link = NarrowLink::new(groups, LARGE_QUEUE, configure);
     link.transfer(1..=groups, 3);
     link.lane(|lane| lane.rate = 1 << 20);

@@ -10,11 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use oarlock_host::grouplog::GroupLog;
+use oarlock_host::raftnode::Bytes;
 use oarlock_host::raftnode::raft::eraftpb::{HardState, Message};
+use oarlock_host::raftnode::storage::{LogBatch, LogStore, MemStore, SnapshotMark};
 use oarlock_host::raftnode::wal::testing::{SimDisk, Unsynced};
 use oarlock_host::raftnode::wal::{Observer, Wal};
 use oarlock_host::raftnode::wire::{self, Inbound};
-use oarlock_host::raftnode::{Bytes, LogBatch, LogStore, MemStore, SnapshotMark};
 use prost::Message as _;
 
 use crate::holdings::Holdings;
@@ -25,9 +26,9 @@ use crate::world::open_log;
 const REMOVE: u8 = 2;
 const BATCH: u8 = 3;
 
-/// The fields of a row (`src/peers/row.rs`) that lead to Raft's messages.
+/// The fields of a message (`src/peers/message.rs`) that lead to Raft's messages.
 #[derive(prost::Message)]
-struct Row {
+struct HostMessage {
     #[prost(uint64, tag = "1")]
     group: u64,
     #[prost(uint32, tag = "2")]
@@ -82,28 +83,28 @@ pub(crate) struct Promises {
 impl Promises {
     pub(crate) fn check_bundle(&mut self, mut head: Bytes, mut payloads: &[Bytes]) {
         while self.sender.is_some() && !head.is_empty() {
-            let row = Row::decode_length_delimited(&mut head).expect("a row");
-            let own = payloads.split_off(..row.payloads as usize).expect("its payloads");
-            self.check_row(row, own);
+            let message = HostMessage::decode_length_delimited(&mut head).expect("a message");
+            let own = payloads.split_off(..message.payloads as usize).expect("its payloads");
+            self.check_message(message, own);
         }
     }
 
     /// Returns the snapshot's group.
     pub(crate) fn check_snapshot(&mut self, head: Bytes) -> u64 {
-        let row = Row::decode(head).expect("a row");
-        let group = row.group;
-        self.check_row(row, &[]);
+        let message = HostMessage::decode(head).expect("a message");
+        let group = message.group;
+        self.check_message(message, &[]);
         group
     }
 
-    fn check_row(&mut self, row: Row, payloads: &[Bytes]) {
-        let Some(sender) = self.sender.take_if(|_| row.group != 0) else { return };
-        let member = (row.group, u64::from(row.generation) << 32 | u64::from(sender.host));
-        if let Some(head) = row.message {
+    fn check_message(&mut self, message: HostMessage, payloads: &[Bytes]) {
+        let Some(sender) = self.sender.take_if(|_| message.group != 0) else { return };
+        let member = (message.group, u64::from(message.generation) << 32 | u64::from(sender.host));
+        if let Some(head) = message.message {
             if let Inbound::Raft(it) = wire::decode(head, payloads.to_vec()).expect("a message") {
                 self.check(&sender, member, &it);
             }
-        } else if let Some(Snapshot { head }) = row.snapshot {
+        } else if let Some(Snapshot { head }) = message.snapshot {
             self.check(&sender, member, &wire::decode_snapshot(head).expect("a snapshot's head"));
         }
         self.sender = Some(sender);

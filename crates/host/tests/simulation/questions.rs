@@ -13,7 +13,7 @@ fn followers(groups: u64) -> (Fleet, Vec<NodeHandle<u64>>) {
     fleet.meet();
     let mut followers = Vec::new();
     for group in 1..=groups {
-        fleet.found(group, &HOSTS);
+        fleet.bootstrap(group, &HOSTS);
         let [first, second] = HOSTS.map(|host| fleet.node(host, group).expect("it runs"));
         let _transfer = second.transfer_leader(first.id());
         fleet.until("the first host leads", |_| second.leader() == first.id());
@@ -66,8 +66,8 @@ fn the_groups_of_a_host_back_off_their_questions_together() {
         calls.push(node.ask_leader("slow"));
         fleet.steps(4);
     }
-    let beats = before - start;
-    let copies = rows_sent(&fleet) - before - beats;
+    let heartbeats = before - start;
+    let copies = rows_sent(&fleet) - before - heartbeats;
     assert!((21..=25).contains(&copies), "20 questions were sent {copies} times (O54)");
 
     // The backoff ends, although the groups sleep meanwhile.
@@ -75,5 +75,5 @@ fn the_groups_of_a_host_back_off_their_questions_together() {
     let before = rows_sent(&fleet);
     let _call = followers[0].ask_leader("slow");
     fleet.steps(80);
-    assert_eq!(rows_sent(&fleet) - before - beats, 3, "at once, and after 0.5 and 1.5 s");
+    assert_eq!(rows_sent(&fleet) - before - heartbeats, 3, "at once, and after 0.5 and 1.5 s");
 }

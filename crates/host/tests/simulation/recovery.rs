@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use oarlock_host::raftnode::{Abandoned, Pending, Role};
+use oarlock_host::raftnode::Pending;
+use oarlock_host::raftnode::error::Abandoned;
+use oarlock_host::raftnode::status::Role;
 use oarlock_host::{Error, Host, NodeHandle, host_of};
 
 use crate::history::check_history;

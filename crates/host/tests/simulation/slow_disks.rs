@@ -30,7 +30,7 @@ impl Slow {
         fleet.start(&HOSTS);
         fleet.meet();
         for group in 1..=GROUPS {
-            fleet.found(group, &HOSTS);
+            fleet.bootstrap(group, &HOSTS);
         }
         fleet.until("all sleep", |fleet| {
             HOSTS.iter().all(|host| fleet.host(*host).status().asleep == GROUPS as usize)
@@ -158,11 +158,13 @@ fn a_leader_hands_over_for_a_persistently_slow_disk_but_not_for_one_slow_sync() 
                 slow.step();
             }
         };
+
         for _ in 0..5 {
             write_for(&mut slow, 3 * TICK, 3 * TICK);
             write_for(&mut slow, 0, 2 * TICK);
         }
         assert_eq!(slow.terms(), terms, "seed {seed}: single long syncs have moved a leader (O51)");
+
         write_for(&mut slow, 2, 5 * TIMEOUT);
         assert!(
             ![0, leader.id()].contains(&leader.leader()),

@@ -55,7 +55,7 @@ pub enum BackupError {
         what: &'static str,
     },
     /// The backup has authentication enabled, and the caller did not ask to restore its users and roles. Without them,
-    /// everybody could read the data. Use [`read_with`](super::read_with) to choose what happens to them.
+    /// everybody could read the data. Another [`UsersPolicy`](super::UsersPolicy) keeps them or leaves them out.
     #[error(
         "the backup has users enabled: restored without them, everybody could read and write its data"
     )]

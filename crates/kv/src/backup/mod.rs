@@ -2,15 +2,15 @@
 //!
 //! A backup is a bbolt database file, followed by the SHA-256 of its bytes. [`read`] builds a [`Store`](crate::Store)
 //! from a backup, and [`status()`] tells what it holds. Both take a [`Source`], such as a file, and trust none of its
-//! bytes. [`read_with`] can keep its users and roles too.
+//! bytes. A [`UsersPolicy`] says what becomes of its users and roles.
 //!
 //! ```no_run
-//! use oarlock_kv::backup::{self, Checksum};
+//! use oarlock_kv::backup::{self, Checksum, UsersPolicy};
 //!
 //! let bytes = std::fs::read("backup.db")?; // or implement `Source` for a file that is too large for the memory
 //! let status = backup::status(&&bytes[..])?;
 //! println!("{} keys at revision {}", status.total_keys, status.revision);
-//! let restored = backup::read(&&bytes[..], Checksum::Required)?;
+//! let restored = backup::read(&&bytes[..], Checksum::Required, UsersPolicy::RefuseEnabled)?;
 //! assert!(restored.left_out.is_empty(), "data that the store cannot hold: {:?}", restored.left_out);
 //! let store = restored.store;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -22,7 +22,6 @@ mod origin;
 mod restore;
 mod save;
 mod schema;
-mod skip;
 mod source;
 mod status;
 #[cfg(test)]
@@ -32,8 +31,7 @@ mod versions;
 
 pub use error::BackupError;
 pub use origin::{Member, Origin};
-pub use restore::{Restored, UsersPolicy, read, read_with};
+pub use restore::{Restored, UsersPolicy, read};
 pub use save::{SaveError, SharedBackup};
-pub use skip::TooManyRevisions;
 pub use source::{Checksum, Source};
 pub use status::{Status, status};

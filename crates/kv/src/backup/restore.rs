@@ -54,19 +54,11 @@ pub enum UsersPolicy {
     RefuseEnabled,
 }
 
-/// Reads a backup for an owner that checks no callers: [`read_with`] with [`UsersPolicy::RefuseEnabled`].
-///
-/// # Errors
-/// [`BackupError`]
-pub fn read(from: &dyn Source, checksum: Checksum) -> Result<Restored, BackupError> {
-    read_with(from, checksum, UsersPolicy::RefuseEnabled)
-}
-
 /// Reads a backup of etcd 3.4 or later, or of Oarlock. Memory grows with the bytes read, never with a length field.
 ///
 /// # Errors
 /// [`BackupError`]
-pub fn read_with(
+pub fn read(
     from: &dyn Source,
     checksum: Checksum,
     policy: UsersPolicy,

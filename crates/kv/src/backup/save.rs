@@ -31,9 +31,6 @@ pub enum SaveError {
     /// Retry the backup.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// Never returned: see [`ValueChanged`](crate::ValueChanged).
-    #[error(transparent)]
-    Changed(#[from] crate::ValueChanged),
 }
 
 crate::chain::debug_as_message!(SaveError);

@@ -7,7 +7,7 @@ use prost::Message;
 use super::{
     BackupError, Checksum, Restored, UsersPolicy,
     bolt::{Database, Writer},
-    read, read_with,
+    read,
     schema::{self, Lease, RevisionKey},
     status,
     users::{PermissionEntry, RoleEntry, UserEntry},
@@ -44,7 +44,7 @@ fn database(buckets: &[(&str, Entries)]) -> Vec<u8> {
 }
 
 fn restored(buckets: &[(&str, Entries)]) -> Result<Restored, BackupError> {
-    read(&&database(buckets)[..], Checksum::Ignored)
+    read(&&database(buckets)[..], Checksum::Ignored, UsersPolicy::RefuseEnabled)
 }
 
 fn revision(revision: i64, sub_revision: i64, is_deletion: bool) -> Vec<u8> {
@@ -104,6 +104,7 @@ fn a_compaction_that_was_begun_counts_as_finished() {
             put("b", 5, 5, 1, 0),
             put("b", 5, 6, 2, 0),
         ];
+
         let history = history.into_iter().skip(left).collect();
         let store = restored(&[(schema::KEY, history), (schema::META, compacted(finished, 5))])
             .expect("a backup of etcd")
@@ -190,8 +191,7 @@ fn users_are_written_with_the_entries_that_they_were_read_from() {
     ];
     let names = [schema::AUTH, schema::ROLES, schema::USERS];
     let bytes = database(&names.into_iter().zip(expected.clone()).collect::<Vec<_>>());
-    let store =
-        read_with(&&bytes[..], Checksum::Ignored, UsersPolicy::Keep).expect("a backup").store;
+    let store = read(&&bytes[..], Checksum::Ignored, UsersPolicy::Keep).expect("a backup").store;
     let mut file = Cursor::new(Vec::new());
     store.write_backup(Default::default(), &mut file).expect("memory");
     assert_eq!(users_of(file.get_ref()), expected);
@@ -219,15 +219,18 @@ fn users_of_old_versions_are_read_and_impossible_ones_can_only_be_left_out() {
             (schema::ROLES, vec![(b"old".into(), role.encode_to_vec())]),
             (schema::USERS, vec![(key.into(), user.encode_to_vec())]),
         ]);
-        read_with(&&bytes[..], Checksum::Ignored, policy)
+        read(&&bytes[..], Checksum::Ignored, policy)
     };
 
     let Restored { store, void_permissions, .. } =
         restored(0, "ann", UsersPolicy::Keep).expect("a backup");
     let both = oarlock_auth::Permission::new(oarlock_auth::Access::ReadWrite, "a", "");
     assert_eq!(
-        (store.users().role("old").expect("a role").permissions(), void_permissions),
-        (&[both][..], 2)
+        (
+            store.users().role("old").expect("a role").permissions().collect::<Vec<_>>(),
+            void_permissions
+        ),
+        (vec![both], 2)
     );
     assert!(store.users().user("ann").expect("a user").password().is_some(), "it has no options");
 
@@ -277,6 +280,7 @@ fn a_history_that_contradicts_itself_is_refused_at_its_entry() {
             "a revision has another form",
         ),
     ];
+
     for (history, expected) in cases {
         match restored(&[(schema::KEY, history)]) {
             Err(BackupError::Contradiction { bucket: schema::KEY, entry: 1, what }) => {
@@ -310,7 +314,12 @@ fn the_version_of_the_layout_is_shown() {
 #[test]
 fn a_file_says_what_is_wrong_with_it() {
     let whole = database(&[(schema::KEY, vec![put("a", 2, 2, 1, 0)])]);
-    let of = |bytes: &[u8]| read(&bytes, Checksum::Required).expect_err("not a backup").to_string();
+    let of = |bytes: &[u8]| {
+        read(&bytes, Checksum::Required, UsersPolicy::RefuseEnabled)
+            .expect_err("not a backup")
+            .to_string()
+    };
+
     assert!(of(b"").contains("not an etcd backup"), "{}", of(b""));
     assert!(of(&[7; 9000]).contains("not an etcd backup"));
     assert!(of(&whole).contains("has no checksum"));
@@ -320,6 +329,7 @@ fn a_file_says_what_is_wrong_with_it() {
     assert!(!status(&&whole[..]).expect("a database").has_checksum);
     assert!(of(&[&whole[..], &[0; 32]].concat()).contains("does not match"));
     assert!(of(&whole[..whole.len() - PAGE]).contains("cut off"));
+
     let mut newer = whole;
     for meta in [HEADER, PAGE + HEADER] {
         newer[meta + 4] = 3;
@@ -348,6 +358,7 @@ fn every_branch_has_two_children() {
     // A branch of keys with four bytes holds 204 children, so that these counts end just before, at and after a new
     // one.
     let mut branches = 0;
+
     for count in [1, 2, 203, 204, 205, 206, 408, 409, 410, 613, 204 * 204 + 1] {
         let bytes = tall(count);
         for (id, page) in pages(&bytes).filter(|(_, page)| is_branch(page)) {
@@ -357,6 +368,7 @@ fn every_branch_has_two_children() {
             );
             branches += 1;
         }
+
         let source = &&bytes[..];
         let mut database = Database::open(source, bytes.len() as u64).expect("whole");
         let buckets = database.buckets().expect("whole");

@@ -55,7 +55,7 @@ pub(super) fn write(writer: &mut Writer<'_>, users: &Users) -> io::Result<()> {
     writer.end_bucket(schema::AUTH)?;
 
     for (name, role) in users.roles() {
-        let permissions = role.permissions().iter().map(|permission| PermissionEntry {
+        let permissions = role.permissions().map(|permission| PermissionEntry {
             access: permission.access as i32,
             key: permission.key.clone(),
             range_end: permission.range_end.clone(),

@@ -47,9 +47,6 @@ pub enum ImageError {
         /// The rule that the content breaks.
         what: &'static str,
     },
-    /// The image has more long values than [`Store::read_packed_image`] was allowed to read: use [`Store::read_image`].
-    #[error("the key-value image has too many long values to be read on this thread")]
-    LongValues,
 }
 
 crate::chain::debug_as_message!(ImageError);
@@ -69,29 +66,13 @@ impl Store {
     /// # Errors
     /// [`ImageError`]. Memory grows with the bytes read, never with a length field.
     pub fn read_image(from: &mut dyn Read) -> Result<(Self, u64), ImageError> {
-        Self::read_packed_image(from, u64::MAX)
-    }
-
-    /// Reads an image, for use on a thread other than the one that will change the store. Fails if the image's long
-    /// values, those of more than 2 KiB, together take more than `max_long_bytes`.
-    ///
-    /// Shorter values are packed into large pages, but each long one has an allocation of its own. An allocator such as
-    /// glibc's reuses such allocations only for the thread that made them. So once the long values are overwritten,
-    /// they take twice the memory, unless the program trims its heap, as the server does.
-    ///
-    /// # Errors
-    /// As [`read_image`](Self::read_image), and [`ImageError::LongValues`] as soon as the limit is exceeded.
-    pub fn read_packed_image(
-        from: &mut dyn Read,
-        max_long_bytes: u64,
-    ) -> Result<(Self, u64), ImageError> {
         let mut input = Input::new(from);
         if input.array::<6>()? != *MAGIC {
             return Err(ImageError::NotAnImage);
         }
         let format = u16::from_le_bytes(input.array()?);
         let level = match format {
-            LATEST => Level::Latest,
+            LATEST => Level::NoHistory,
             HISTORY => Level::History,
             CHANGED_RANGES => Level::ChangedRanges,
             USERS => Level::Users,
@@ -108,11 +89,10 @@ impl Store {
             last: LastRecord::None,
             keys: 0,
             names_leases: false,
-            long_bytes_left: max_long_bytes,
             events: Vec::new(),
         };
         loader.check((1..=MAX_REVISION).contains(&revision), "its revision is beyond the limit")?;
-        if level == Level::Latest {
+        if level == Level::NoHistory {
             loader.latest(&mut input)?;
         } else {
             loader.history(&mut input)?;
@@ -138,8 +118,6 @@ struct Loader {
     keys: u64,
     /// Whether any version is attached to a lease.
     names_leases: bool,
-    /// How many more bytes of long values may be read.
-    long_bytes_left: u64,
     /// The revision, sub-revision, id and hash of each version from the store's first change on.
     events: Vec<(i64, u32, Id, u64)>,
 }
@@ -357,10 +335,6 @@ impl Loader {
 
         self.names_leases |= lease != 0;
         let value = Value::from(value);
-        if value.is_long() {
-            let left = self.long_bytes_left.checked_sub(value.len() as u64);
-            self.long_bytes_left = left.ok_or(ImageError::LongValues)?;
-        }
         self.add(|key| Version { value, created, modified, version, lease, key, sub_revision });
         Ok(())
     }

@@ -114,7 +114,7 @@ impl Image {
             piece.extend(length(&users)?.to_le_bytes());
             piece.extend(users);
         }
-        if is_last && self.level > Level::Latest {
+        if is_last && self.level > Level::NoHistory {
             piece.push(tag::END);
             piece.extend(self.digest.to_le_bytes());
         }
@@ -128,7 +128,7 @@ impl Image {
 
     fn header(&self, out: &mut Vec<u8>) {
         let format = match self.level {
-            Level::Latest => LATEST,
+            Level::NoHistory => LATEST,
             Level::History => HISTORY,
             Level::ChangedRanges => CHANGED_RANGES,
             Level::Users => USERS,
@@ -138,7 +138,7 @@ impl Image {
         out.extend(format.to_le_bytes());
         out.extend(self.revision.to_le_bytes());
         out.extend(self.note.to_le_bytes());
-        if self.level == Level::Latest {
+        if self.level == Level::NoHistory {
             out.extend(self.keys.to_le_bytes());
             return;
         }
@@ -185,7 +185,8 @@ impl Image {
         out: &mut Vec<u8>,
     ) -> io::Result<Option<ResumePoint>> {
         let ResumePoint { key, mut after } = rest;
-        let from = if self.level == Level::Latest { self.revision + 1 } else { self.first_change };
+        let from =
+            if self.level == Level::NoHistory { self.revision + 1 } else { self.first_change };
         let mut at = table.order.seek(&key, &table.keys);
         let mut looks = 0;
         while let Some(id) = table.order.get(at) {
@@ -206,7 +207,7 @@ impl Image {
                     break;
                 }
 
-                if self.level == Level::Latest {
+                if self.level == Level::NoHistory {
                     latest(name, &version, out)?;
                 } else {
                     if after.is_none() {

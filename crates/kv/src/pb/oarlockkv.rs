@@ -37,17 +37,7 @@ pub struct Event {
 /// Nested message and enum types in `Event`.
 pub mod event {
     /// The kinds.
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum EventType {
         /// The key was written.
@@ -138,17 +128,7 @@ pub struct RangeRequest {
 /// Nested message and enum types in `RangeRequest`.
 pub mod range_request {
     /// The order of the answer.
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum SortOrder {
         /// As stored: ascending by key.
@@ -181,17 +161,7 @@ pub mod range_request {
         }
     }
     /// What the answer is sorted by.
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum SortTarget {
         /// By key.
@@ -380,17 +350,7 @@ pub struct Compare {
 /// Nested message and enum types in `Compare`.
 pub mod compare {
     /// How the stored side has to relate to the given one.
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum CompareResult {
         /// Equal.
@@ -427,17 +387,7 @@ pub mod compare {
         }
     }
     /// What is compared.
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum CompareTarget {
         /// The version; 0 for a key that does not exist.
@@ -577,17 +527,7 @@ pub struct WatchCreateRequest {
 /// Nested message and enum types in `WatchCreateRequest`.
 pub mod watch_create_request {
     /// Changes to leave out.
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum FilterType {
         /// Leave out writes.
@@ -699,7 +639,7 @@ pub struct AlarmChange {
     pub raised: bool,
 }
 /// What an entry of the log holds: one change of the store. It is on disk, so numbers are never reused.
-/// Preview 1 knows put, delete_range and txn.
+/// Level 0 knows put, delete_range and txn.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
     /// Which change. A member that does not know the kind stops rather than guess.

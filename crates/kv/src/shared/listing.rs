@@ -248,7 +248,7 @@ impl Keys {
                 self.len = self.len.saturating_sub(len);
                 self.add(name, &version, piece);
             }
-            at = table.order.after(at);
+            at = table.order.after_deleted(at, end, self.revision);
             visited += 1;
         }
         Ok(true)

@@ -135,14 +135,10 @@ impl PendingReply {
     /// # Errors
     /// As for [`measure`](Self::measure).
     pub fn step(&mut self) -> Result<bool, ReadError> {
-        let reads = &mut self.reads;
-        let first = reads.complete;
-        let is_complete =
-            first == reads.planned.len() || self.pinned.with_table(|table| reads.step(table))?;
-        for read in &mut reads.begun[first..] {
-            read.trim();
+        if self.reads.complete == self.reads.planned.len() {
+            return Ok(true);
         }
-        Ok(is_complete)
+        self.pinned.with_table(|table| self.reads.step(table))
     }
 
     /// The reply, once [`step`](Self::step) has said that it is complete; before that, it lacks keys.

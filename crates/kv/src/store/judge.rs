@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use oarlock_auth::{Access, AuthError, Change, Identity, Rights, Users};
+use parking_lot::Mutex;
 
 use crate::{
     Answer, Checkpoint, Level, Refusal, Rejection, Reply, Store,
@@ -38,21 +39,34 @@ pub enum Action {
 /// Whether a user may write all keys of a lease, by lease and user. Without it, attaching `n` keys would take `n`
 /// squared checks.
 ///
-/// It is a cache: no outcome depends on it, and no image holds it.
+/// It is a cache: no outcome depends on it, and no image holds it. Readers fill it too, since renewals write nothing.
 #[derive(Debug, Default)]
-pub(crate) struct LeaseAccessCache(BTreeMap<i64, BTreeMap<Arc<str>, LeaseAccess>>);
+pub(crate) struct LeaseAccessCache(Mutex<BTreeMap<i64, BTreeMap<Arc<str>, LeaseAccess>>>);
 
 #[derive(Clone, Copy, Debug)]
 enum LeaseAccess {
     Allowed,
+    /// The keys with lower ids are allowed, and the others are not checked yet.
+    AllowedBelow(Id),
     /// This key was in the way. It may have left the lease since.
     DeniedBy(Id),
+}
+
+impl LeaseAccess {
+    /// The id of the next key that has to be checked, unless one was denied.
+    fn next_key(self) -> Result<Option<Id>, AuthError> {
+        match self {
+            Self::Allowed => Ok(None),
+            Self::AllowedBelow(next) => Ok(Some(next)),
+            Self::DeniedBy(_) => Err(AuthError::PermissionDenied),
+        }
+    }
 }
 
 impl LeaseAccessCache {
     /// Notes that the key `id` with this name was attached to `lease`, by any caller.
     pub(crate) fn attached(&mut self, users: &Users, lease: i64, id: Id, name: &[u8]) {
-        for (user, access) in self.0.get_mut(&lease).into_iter().flatten() {
+        for (user, access) in self.0.get_mut().get_mut(&lease).into_iter().flatten() {
             let user = Identity::User { name: Arc::clone(user), revision: u64::MAX };
             let verdict =
                 users.rights(&user).and_then(|rights| rights.check(Access::Write, name, &[]));
@@ -63,7 +77,7 @@ impl LeaseAccessCache {
     }
 
     pub(crate) fn ended(&mut self, lease: i64) {
-        self.0.remove(&lease);
+        self.0.get_mut().remove(&lease);
     }
 }
 
@@ -111,7 +125,7 @@ impl Store {
         }
     }
 
-    fn judge(&mut self, caller: &Identity, op: &Op) -> Result<(), AuthError> {
+    fn judge(&self, caller: &Identity, op: &Op) -> Result<(), AuthError> {
         let rights = self.users.rights(caller)?;
         let Identity::User { name, .. } = caller else { return Ok(()) };
         if rights.is_root() {
@@ -120,33 +134,9 @@ impl Store {
         rights::op(&rights, op)?;
 
         for lease in leases_of(op) {
-            let access = self.access_to_lease(name, &rights, lease);
-            let has_many_keys = self.leases.keys(lease, Id::MIN).nth(FEW_KEYS).is_some();
-            if has_many_keys {
-                self.lease_access.0.entry(lease).or_default().insert(Arc::clone(name), access);
-            }
-            if let LeaseAccess::DeniedBy(_) = access {
-                return Err(AuthError::PermissionDenied);
-            }
+            self.check_writable(name, &rights, lease, Id::MIN, usize::MAX)?;
         }
         Ok(())
-    }
-
-    fn access_to_lease(&self, user: &str, rights: &Rights<'_>, lease: i64) -> LeaseAccess {
-        if let Some(access) = self.cached_access(user, rights, lease) {
-            return access;
-        }
-        let mut keys = self.leases.keys(lease, Id::MIN);
-        let denied = keys.find(|key| !self.allows(rights, Access::Write, *key));
-        denied.map_or(LeaseAccess::Allowed, LeaseAccess::DeniedBy)
-    }
-
-    fn cached_access(&self, user: &str, rights: &Rights<'_>, lease: i64) -> Option<LeaseAccess> {
-        let access = *self.lease_access.0.get(&lease)?.get(user)?;
-        let LeaseAccess::DeniedBy(key) = access else { return Some(access) };
-        // Another key may have the id by now.
-        let is_attached = self.leases.keys(lease, key).next() == Some(key);
-        (is_attached && !self.allows(rights, Access::Write, key)).then_some(access)
     }
 
     /// Checks the access to `count` keys of `lease`, from the id `from` on. Returns the id of the next one.
@@ -159,19 +149,62 @@ impl Store {
         count: usize,
     ) -> Result<Option<Id>, AuthError> {
         let rights = self.users.rights(caller)?;
+        let Identity::User { name, .. } = caller else { return Ok(None) };
         if rights.is_root() {
             return Ok(None);
         }
-        let (user, _) = caller.parts();
-        if access == Access::Write
-            && let Some(LeaseAccess::Allowed) = self.cached_access(user, &rights, lease)
-        {
-            return Ok(None);
-        }
 
+        if access == Access::Write {
+            return self.check_writable(name, &rights, lease, from, count);
+        }
+        self.scan_lease(&rights, access, lease, from, count).next_key()
+    }
+
+    /// As [`check_lease_keys`](Self::check_lease_keys) for writes, with the cache.
+    fn check_writable(
+        &self,
+        user: &Arc<str>,
+        rights: &Rights<'_>,
+        lease: i64,
+        from: Id,
+        count: usize,
+    ) -> Result<Option<Id>, AuthError> {
+        let checked = match self.cached_access(user, rights, lease) {
+            Some(LeaseAccess::AllowedBelow(next)) => next,
+            Some(known) => return known.next_key(),
+            None => Id::MIN,
+        };
+        let access = self.scan_lease(rights, Access::Write, lease, from.max(checked), count);
+
+        // If the rights have changed since the caller's last piece, nothing is known of the keys before `from`.
+        let has_many_keys = self.leases.keys(lease, Id::MIN).nth(FEW_KEYS).is_some();
+        if has_many_keys && from <= checked {
+            self.lease_access.0.lock().entry(lease).or_default().insert(Arc::clone(user), access);
+        }
+        access.next_key()
+    }
+
+    fn cached_access(&self, user: &str, rights: &Rights<'_>, lease: i64) -> Option<LeaseAccess> {
+        let access = *self.lease_access.0.lock().get(&lease)?.get(user)?;
+        let LeaseAccess::DeniedBy(key) = access else { return Some(access) };
+        // Another key may have the id by now.
+        let is_attached = self.leases.keys(lease, key).next() == Some(key);
+        (is_attached && !self.allows(rights, Access::Write, key)).then_some(access)
+    }
+
+    fn scan_lease(
+        &self,
+        rights: &Rights<'_>,
+        access: Access,
+        lease: i64,
+        from: Id,
+        count: usize,
+    ) -> LeaseAccess {
         let mut keys = self.leases.keys(lease, from);
-        let is_allowed = keys.by_ref().take(count).all(|key| self.allows(&rights, access, key));
-        if is_allowed { Ok(keys.next()) } else { Err(AuthError::PermissionDenied) }
+        match keys.by_ref().take(count).find(|key| !self.allows(rights, access, *key)) {
+            Some(denied) => LeaseAccess::DeniedBy(denied),
+            None => keys.next().map_or(LeaseAccess::Allowed, LeaseAccess::AllowedBelow),
+        }
     }
 
     fn allows(&self, rights: &Rights<'_>, access: Access, key: Id) -> bool {
@@ -251,12 +284,21 @@ mod tests {
         let allowed = CHECKS.take();
         assert!(allowed < 200, "{allowed} checks for 2,000 puts");
 
+        // After a change of the roles, only the first renewal checks the keys.
+        let action = Action::Users(Change::AddRole { role: "other".to_owned() });
+        let entry = Entry { caller: Identity::by_name("root"), action };
+        shared.apply_entry(&entry, Answer::Unwanted).expect("root adds roles");
+        for _ in 0..10 {
+            assert_eq!(shared.check_lease(&Identity::by_name("ann"), 1, Access::Write), Ok(()));
+        }
+        assert_eq!(CHECKS.take(), 2000);
+
         assert!(apply("root", put("foreign".to_owned())));
         assert!((0..1000).all(|_| !apply("ann", put("a".to_owned()))));
         assert_eq!(CHECKS.take(), 1000, "one check for each refusal");
         assert!(apply("root", Op::Revoke(Revoke { id: 1 })));
         assert!(
-            shared.with(|store| store.lease_access.0.is_empty()),
+            shared.with(|store| store.lease_access.0.lock().is_empty()),
             "cached results outlive their lease"
         );
     }

@@ -2,9 +2,7 @@
 //! `shared`.
 //!
 //! A read copies packed values until it has gathered a 64th of the store's size, and shares their pages beyond that. A
-//! complete read holds fewer keys than three times its limit (K6).
-
-use std::cmp::Ordering;
+//! read never holds more keys than its limit.
 
 use bytes::Bytes;
 
@@ -15,10 +13,12 @@ use crate::{
         range_request::{SortOrder, SortTarget},
     },
     span::{End, Span},
-    store::proto_len,
+    store::{
+        proto_len,
+        sorted::{Best, Order, search_by_creation},
+    },
     table::{
         ReadPoint, Table,
-        name::Name,
         version::{ShortValues, Value, Version},
     },
 };
@@ -27,10 +27,6 @@ use crate::{
 /// millisecond.
 pub(crate) const PIECE: usize = 1000;
 
-/// Keys beyond its limit that a sorted read gathers before it sorts and drops some.
-const SORT_SLACK: usize = 1024;
-/// The most keys that a read sorts under the caller's lock. More are left to [`Read::trim`].
-const MAX_SORTED_LOCKED: usize = 4 * SORT_SLACK;
 /// The memory of a key in an answer beside its encoded length, in bytes.
 const KEY_OVERHEAD: usize = size_of::<KeyValue>();
 
@@ -49,6 +45,7 @@ pub(crate) struct Read {
     /// Keys of the whole range, as far as they are counted.
     count: i64,
     counting: Counting,
+    finding: Finding,
     /// Keys and changes that were looked at.
     looked: usize,
 }
@@ -57,6 +54,8 @@ pub(crate) struct Read {
 #[derive(Debug)]
 enum Gathered {
     Found(Found),
+    /// For a read with a limit that is not in key order.
+    Best(Best),
     /// The keys are measured and not kept. Both lengths are encoded ones: of all keys, and of the longest.
     Measured {
         keys: usize,
@@ -73,13 +72,15 @@ struct Found {
     bytes: u64,
 }
 
-impl Found {
-    /// Drops the keys that are beyond `limit` in the order of the answer.
-    fn keep_best(&mut self, request: &RangeRequest, limit: usize) {
-        sort(request, &mut self.kvs);
-        let kept = self.kvs.len().min(limit);
-        self.bytes -= self.kvs.drain(kept..).map(|kv| size(&kv)).sum::<u64>();
-    }
+/// How a read finds the keys of its answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Finding {
+    /// It visits them in key order.
+    Visiting,
+    /// It will try to search for this many, by their create revision.
+    ByCreation { limit: usize },
+    /// That search has found them all.
+    Done,
 }
 
 /// How a read counts the keys of its range.
@@ -114,10 +115,18 @@ impl Read {
             passed: 0,
             count: 0,
             counting: Counting::Visiting,
+            finding: Finding::Visiting,
             looked: 0,
         };
 
-        let stops_early = request.count_only || read.first_keys().is_some();
+        let mut stops_early = request.count_only || read.first_keys().is_some();
+        if let Some(limit) = read.limit().filter(|_| !is_in_key_order(request)) {
+            read.gathered = Gathered::Best(Best::new(Order::of(request), limit));
+            if !stops_early && request.sort_target() == SortTarget::Create {
+                read.finding = Finding::ByCreation { limit };
+                stops_early = true;
+            }
+        }
         if stops_early && read.span.end != End::Here {
             read.count_back(table);
         }
@@ -142,7 +151,7 @@ impl Read {
     pub(crate) fn encoded_len(&self) -> usize {
         match self.gathered {
             Gathered::Measured { len, .. } => len,
-            Gathered::Found(_) => 0,
+            Gathered::Found(_) | Gathered::Best(_) => 0,
         }
     }
 
@@ -185,21 +194,6 @@ impl Read {
 
     /// Visits at most `keys` keys or changes. Returns whether the read is complete.
     pub(crate) fn step(&mut self, table: &Table, keys: usize) -> bool {
-        let is_complete = self.visit(table, keys);
-        // A transaction keeps all its reads until the last one is complete.
-        if is_complete
-            && let Some(limit) = self.limit()
-            && let Gathered::Found(found) = &mut self.gathered
-            && found.kvs.len() <= MAX_SORTED_LOCKED
-            && found.kvs.len() > limit
-        {
-            found.keep_best(&self.request, limit);
-            found.kvs.shrink_to_fit();
-        }
-        is_complete
-    }
-
-    fn visit(&mut self, table: &Table, keys: usize) -> bool {
         if let Counting::Undoing { next } = self.counting
             && !self.undo(table, next, keys)
         {
@@ -208,6 +202,9 @@ impl Read {
         let is_counted = self.counting == Counting::Final;
         if is_counted && self.request.count_only {
             return true;
+        }
+        if let Finding::ByCreation { limit } = self.finding {
+            self.search(table, limit);
         }
 
         let (mut at, end) = table.positions(&self.span);
@@ -226,9 +223,10 @@ impl Read {
 
             table.prefetch_keys(at, end, visited);
             if let Some(version) = table.at_moment(id, self.moment) {
-                self.take(version, &table.keys[id].name, table.short_values(self.bytes()));
+                self.count += i64::from(!is_counted);
+                self.take(table, version);
             }
-            at = table.order.after(at);
+            at = table.order.after_deleted(at, end, self.moment.revision);
         }
 
         let Some(next) = table.order.get(at).filter(|_| at < end) else { return true };
@@ -236,16 +234,35 @@ impl Read {
         false
     }
 
+    /// Gathers the whole answer at once, if [`search_by_creation`] finds it. Visits then only count.
+    fn search(&mut self, table: &Table, limit: usize) {
+        let Self { request, span, moment, looked, .. } = self;
+        let Some(found) = search_by_creation(table, request, span, *moment, limit, looked) else {
+            self.finding = Finding::Visiting;
+            return;
+        };
+
+        let moment = self.moment;
+        for version in found.ids.into_iter().filter_map(|id| table.at_moment(id, moment)) {
+            self.take(table, version);
+        }
+        self.passed = found.passed;
+        self.finding = Finding::Done;
+    }
+
     /// The answer, once [`Read::step`] has said that it is complete.
     pub(crate) fn finish(self) -> RangeResponse {
         let limit = self.limit().unwrap_or(usize::MAX);
         let mut kvs = match self.gathered {
             Gathered::Found(found) => found.kvs,
+            Gathered::Best(best) => best.into_keys(),
             Gathered::Measured { .. } => Vec::new(),
         };
 
-        sort(&self.request, &mut kvs);
-        kvs.truncate(limit);
+        if !is_in_key_order(&self.request) {
+            let order = Order::of(&self.request);
+            kvs.sort_unstable_by(|a, b| order.compare(a, b));
+        }
         if self.request.keys_only {
             for kv in &mut kvs {
                 kv.value = Bytes::new();
@@ -260,8 +277,7 @@ impl Read {
         }
     }
 
-    fn take(&mut self, mut version: Version<'_>, key: &Name, short: ShortValues) {
-        self.count += i64::from(self.counting != Counting::Final);
+    fn take(&mut self, table: &Table, mut version: Version<'_>) {
         if self.request.count_only || self.has_enough() || !passes(&self.request, &version) {
             return;
         }
@@ -275,6 +291,8 @@ impl Read {
             return;
         }
 
+        let key = &table.keys[version.key].name;
+        let short = table.short_values(self.bytes());
         match &mut self.gathered {
             Gathered::Measured { keys, len, longest } => {
                 let more = proto_len::encoded_len(key, &version);
@@ -286,27 +304,21 @@ impl Read {
                 let kv = version.to_key_value_with(key.to_bytes(), short);
                 found.bytes += size(&kv);
                 found.kvs.push(kv);
-                if found.kvs.len() <= MAX_SORTED_LOCKED {
-                    self.trim();
-                }
             }
-        }
-    }
-
-    /// Drops the keys beyond a sorted read's limit, once the read holds twice that limit plus [`SORT_SLACK`]. Call it
-    /// after each [`step`](Self::step), without the store's lock.
-    pub(crate) fn trim(&mut self) {
-        if let Some(limit) = self.limit()
-            && let Gathered::Found(found) = &mut self.gathered
-            && found.kvs.len() >= limit.saturating_mul(2).saturating_add(SORT_SLACK)
-        {
-            found.keep_best(&self.request, limit);
+            Gathered::Best(best) => {
+                let is_by_value = self.request.sort_target() == SortTarget::Value;
+                let value = if is_by_value { version.value } else { Value::default() };
+                let outline = Version { value, ..version };
+                let outline = outline.to_key_value_with(key.to_bytes(), ShortValues::Shared);
+                best.offer(&outline, || version.to_key_value_with(outline.key.clone(), short));
+            }
         }
     }
 
     /// Whether further keys are only counted.
     fn has_enough(&self) -> bool {
-        self.first_keys().is_some_and(|keys| self.passed >= keys as u64)
+        self.finding == Finding::Done
+            || self.first_keys().is_some_and(|keys| self.passed >= keys as u64)
     }
 
     /// How many keys [`Read::step`] has looked at.
@@ -321,9 +333,7 @@ impl Read {
 
     /// Builds the whole answer in one call, without releasing the table between steps.
     pub(crate) fn run(mut self, table: &Table) -> RangeResponse {
-        while !self.step(table, PIECE) {
-            self.trim();
-        }
+        while !self.step(table, PIECE) {}
         self.finish()
     }
 
@@ -331,6 +341,7 @@ impl Read {
     pub(crate) fn bytes(&self) -> u64 {
         match &self.gathered {
             Gathered::Found(found) => found.bytes,
+            Gathered::Best(best) => best.bytes,
             Gathered::Measured { .. } => 0,
         }
     }
@@ -358,22 +369,6 @@ impl Read {
             return None;
         }
         self.limit().map(|limit| limit.saturating_add(1))
-    }
-}
-
-/// Sorts by the request's target and order. Equal elements stay in key order.
-fn sort(request: &RangeRequest, kvs: &mut [KeyValue]) {
-    let by: fn(&KeyValue, &KeyValue) -> Ordering = match request.sort_target() {
-        SortTarget::Key => |a, b| a.key.cmp(&b.key),
-        SortTarget::Version => |a, b| a.version.cmp(&b.version),
-        SortTarget::Create => |a, b| a.create_revision.cmp(&b.create_revision),
-        SortTarget::Mod => |a, b| a.mod_revision.cmp(&b.mod_revision),
-        SortTarget::Value => |a, b| a.value.cmp(&b.value),
-    };
-    match (request.sort_order(), request.sort_target()) {
-        (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => {} // as read
-        (SortOrder::None | SortOrder::Ascend, _) => kvs.sort_by(by),
-        (SortOrder::Descend, _) => kvs.sort_by(|a, b| by(b, a)),
     }
 }
 
@@ -405,7 +400,7 @@ pub struct Part {
     pub next: Option<Bytes>,
 }
 
-fn size(kv: &KeyValue) -> u64 {
+pub(super) fn size(kv: &KeyValue) -> u64 {
     (kv.key.len() + kv.value.len()) as u64
 }
 
@@ -446,7 +441,7 @@ impl Store {
                 let value = if request.keys_only { 0 } else { version.value.len() };
                 part.bytes += self.table.keys[id].name.len() + value;
             }
-            at = self.table.order.after(at);
+            at = self.table.order.after_deleted(at, end, revision);
         }
 
         let next = self.table.order.get(at).filter(|_| at < end);

@@ -60,7 +60,7 @@ impl<'a> Write<'a> {
                 bytes += version.value.len() as u64;
                 to_delete.push(name);
             }
-            at = table.order.after(at);
+            at = table.order.after_deleted(at, end, i64::MAX);
         }
 
         for name in to_delete.iter() {
@@ -173,7 +173,7 @@ fn read_within(store: &Store, request: &RangeRequest) -> Response {
 
 /// As in etcd, the header of a nested transaction is empty; preview 1 filled it in.
 pub(crate) fn header_of_txn(at: Revisions, outermost: bool) -> Option<ResponseHeader> {
-    let revision = if outermost || at.level == Level::Latest { at.latest } else { 0 };
+    let revision = if outermost || at.level == Level::NoHistory { at.latest } else { 0 };
     Some(ResponseHeader { revision, ..Default::default() })
 }
 
@@ -208,13 +208,13 @@ impl Path {
         at: Revisions,
         check_put: &impl Fn(&PutRequest) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
-        let nested_last = at.level == Level::Latest;
+        let nested_last = at.level == Level::NoHistory;
         let mut paths = self.nested.iter();
         for op in self.branch(request) {
             match &op.request {
                 Some(Request::RequestRange(range)) => match range.revision {
                     0 => {}
-                    ..0 if at.level == Level::Latest => {} // preview 1 read the latest
+                    ..0 if at.level == Level::NoHistory => {} // preview 1 read the latest
                     revision => at.check(revision)?,
                 },
                 Some(Request::RequestPut(put)) => check_put(put)?,
@@ -294,7 +294,7 @@ impl<'a> Comparison<'a> {
                     return Some(false);
                 }
             }
-            at = table.order.after(at);
+            at = table.order.after_deleted(at, end, self.at.latest);
         }
 
         if !self.is_empty {
@@ -327,7 +327,7 @@ fn version_holds(version: &Version<'_>, compare: &Compare, level: Level) -> bool
         (Ok(CompareTarget::Lease), _) => version.lease.cmp(&0),
 
         // In etcd an unknown target compares as equal. Preview 1 compared the version.
-        (Err(_), _) if level == Level::Latest => {
+        (Err(_), _) if level == Level::NoHistory => {
             let known = Compare { target: CompareTarget::Version.into(), ..compare.clone() };
             return version_holds(version, &known, level);
         }
@@ -340,6 +340,6 @@ fn version_holds(version: &Version<'_>, compare: &Compare, level: Level) -> bool
         Ok(CompareResult::Less) => order == Ordering::Less,
         Ok(CompareResult::NotEqual) => order != Ordering::Equal,
         // In etcd an unknown operator always holds. Preview 1 treated it as "equal".
-        Err(_) => level != Level::Latest || order == Ordering::Equal,
+        Err(_) => level != Level::NoHistory || order == Ordering::Equal,
     }
 }

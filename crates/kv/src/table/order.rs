@@ -1,6 +1,9 @@
-//! The sorted index of keys. It knows only their names, whether they are live, and when a block last changed.
+//! The sorted index of keys. It knows only their names, whether they are live, and when a block has changed.
 
-use std::ops::Range;
+use std::{
+    ops::{Range, RangeInclusive},
+    sync::atomic::{AtomicI64, Ordering::Relaxed},
+};
 
 use crate::{
     id::{Id, Slab},
@@ -13,7 +16,7 @@ use crate::{
 
 /// The limit of keys in a block. It bounds the ids that an insertion moves, and the keys that a count visits in a
 /// block.
-const BLOCK: usize = 512;
+pub(crate) const BLOCK: usize = 512;
 
 /// The ids of all keys, ascending by key, in blocks that know how many of their keys are live: a range is counted
 /// without a visit to each key.
@@ -36,6 +39,11 @@ struct Block {
     modified: i64,
     /// No key of the block was created or deleted after this revision, so `live` holds for all later ones.
     live_since: i64,
+    /// No key of the block was deleted after this revision.
+    deleted: i64,
+    /// From `deleted` on, no live key of the block was created before this revision. Readers raise the bound, because
+    /// a deletion could do so only by visiting the whole block. No result depends on how tight it is.
+    oldest: AtomicI64,
 }
 
 /// Where a key is, or where it would be. Valid until the next change.
@@ -102,6 +110,35 @@ impl KeyIndex {
     /// The position after `position`.
     pub(crate) fn after(&self, position: KeyPosition) -> KeyPosition {
         self.normalized(KeyPosition { at: position.at + 1, ..position })
+    }
+
+    /// As [`after`](Self::after), but passes over the blocks before `end` that have no live key at `revision`.
+    pub(crate) fn after_deleted(
+        &self,
+        position: KeyPosition,
+        end: KeyPosition,
+        revision: i64,
+    ) -> KeyPosition {
+        let mut next = self.after(position);
+        while next.at == 0 && next < end && self.blocks[next.block].is_empty_at(revision) {
+            next.block += 1;
+        }
+        next
+    }
+
+    /// The parts of blocks from `from` to before `to` that may have live keys at `revision`.
+    pub(crate) fn parts(
+        &self,
+        from: KeyPosition,
+        to: KeyPosition,
+        revision: i64,
+    ) -> impl Iterator<Item = BlockPart<'_>> {
+        let blocks = (from.block..).zip(self.blocks_between(from, to));
+        blocks.filter(move |(_, block)| !block.is_empty_at(revision)).map(move |(number, block)| {
+            let start = if number == from.block { from.at } else { 0 };
+            let end = if number == to.block { to.at } else { block.ids.len() };
+            BlockPart { ids: block.ids.get(start..end).unwrap_or_default(), block, revision }
+        })
     }
 
     fn normalized(&self, position: KeyPosition) -> KeyPosition {
@@ -172,12 +209,12 @@ impl KeyIndex {
     /// Moves the upper half of the full block `at` to a new block after it.
     fn split_block(&mut self, at: usize, keys: &Slab<Key>) {
         let block = &mut self.blocks[at];
-        let Block { modified, live_since, .. } = *block;
+        let Block { modified, live_since, deleted, .. } = *block;
+        let half = |ids| Block { live_since, deleted, ..Block::new(ids, modified, keys) };
         let mut lower = std::mem::take(&mut block.ids);
-        let upper = Block { live_since, ..Block::new(lower.split_off(BLOCK / 2), modified, keys) };
+        let upper = half(lower.split_off(BLOCK / 2));
 
-        *block =
-            Block { first: block.first.clone(), live_since, ..Block::new(lower, modified, keys) };
+        *block = Block { first: block.first.clone(), ..half(lower) };
         self.add_block(at + 1, upper);
     }
 
@@ -214,6 +251,9 @@ impl KeyIndex {
         let block = &mut self.blocks[position.block];
         block.live = if live { block.live + 1 } else { block.live - 1 };
         block.live_since = revision.max(block.live_since);
+        if !live {
+            block.deleted = revision.max(block.deleted);
+        }
     }
 
     /// The position of the next block, if the block of `position` has the same live keys as at `revision`.
@@ -336,6 +376,36 @@ impl Block {
             live,
             modified,
             live_since: modified,
+            deleted: 0,
+            oldest: AtomicI64::new(0),
+        }
+    }
+
+    fn is_empty_at(&self, revision: i64) -> bool {
+        self.live == 0 && self.live_since <= revision
+    }
+}
+
+/// Some neighbouring keys of one block, as a read of one revision sees them.
+pub(crate) struct BlockPart<'a> {
+    pub(crate) ids: &'a [Id],
+    block: &'a Block,
+    revision: i64,
+}
+
+impl BlockPart<'_> {
+    /// Bounds for the create revisions of the live keys.
+    pub(crate) fn created(&self) -> RangeInclusive<i64> {
+        let has_bound = self.block.deleted <= self.revision;
+        let oldest = if has_bound { self.block.oldest.load(Relaxed) } else { 0 };
+        oldest..=self.block.live_since
+    }
+
+    /// Records that no live key of the part was created before `oldest`.
+    pub(crate) fn note_oldest(&self, oldest: i64) {
+        if self.ids.len() == self.block.ids.len() && self.block.deleted <= self.revision {
+            // Keys that the read does not see yet are created after its revision.
+            self.block.oldest.fetch_max(oldest.min(self.revision), Relaxed);
         }
     }
 }
@@ -428,10 +498,12 @@ mod tests {
                 let put = Change::Put(Default::default(), 0);
                 table.change(table.find(&name(job)), &name(job), 2 + job, 0, put);
             }
+
             for job in (0..JOBS).filter(|job| job % one_in != 0) {
                 table.change(table.find(&name(job)), &name(job), 2 + JOBS + job, 0, Change::Delete);
             }
             table.purge(3 * JOBS, usize::MAX);
+
             for block in &table.order.blocks {
                 let survivors = super::BLOCK / one_in as usize;
                 let capacity = block.ids.capacity().max(block.abbreviations.capacity());

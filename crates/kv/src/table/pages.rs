@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::id::Id;
 
 /// The size of the blocks in which a store allocates memory for its values.
-pub const PAGE_BYTES: usize = 256 << 10;
+const PAGE_BYTES: usize = 256 << 10;
 
 /// The limit of records in a page.
 const SLOTS: usize = 2048;
@@ -236,10 +236,12 @@ mod tests {
                     model.push((pages.insert([&head, &rest]), [&head, &rest[..]].concat()));
                     pages.repack(random.usize(..20));
                 }
+
                 for _ in 0..random.usize(..=model.len()) {
                     pages.remove(model.swap_remove(random.usize(..model.len())).0);
                     pages.repack(random.usize(..longest));
                 }
+
                 if random.bool() {
                     assert!(pages.repack(usize::MAX));
                     let needed: usize = model.iter().map(|(_, record)| record.len()).sum();

@@ -131,6 +131,7 @@ mod tests {
                     lease: number,
                     ..Version::deletion(Id::MAX, number / 5, u32::MAX - 1)
                 };
+
                 let id = versions.insert(&put);
                 let (got, name) = (versions.get(id), Bytes::new());
                 assert_eq!(got.to_key_value(name.clone()), put.to_key_value(name));

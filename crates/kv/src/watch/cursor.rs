@@ -66,7 +66,7 @@ struct Measured {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Piece {
     /// At the end of the history: nothing is left to read.
-    Latest,
+    NoHistory,
     /// Between two revisions: the events found can be sent, and more history follows.
     Part,
     /// The events cannot be sent yet: continue with the same [`Draft`].
@@ -144,7 +144,7 @@ impl Cursor {
             return Piece::Part;
         }
         self.misses = 0;
-        Piece::Latest
+        Piece::NoHistory
     }
 
     /// Whether the watch has looked at as many changes of other keys as a walk by keys would visit, with at least as

@@ -43,8 +43,8 @@
 //! compaction overtakes a watch, the changes that the watch has not read are kept for it, up to the allowance of
 //! [`Shared`](crate::Shared). Beyond that the watch is canceled with the first revision that can still be read.
 //!
-//! A store at [`Level::Latest`](crate::Level::Latest) is watched in the same way: each change compacts the one before
-//! it.
+//! A store at [`Level::NoHistory`](crate::Level::NoHistory) is watched in the same way: each change compacts the one
+//! before it.
 
 mod cursor;
 mod requests;

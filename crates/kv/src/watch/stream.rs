@@ -354,7 +354,7 @@ impl Stream {
             Piece::Within => return None,
             Piece::Needs(bytes) => return Some(Next::Needs(bytes)),
             Piece::Part => true,
-            Piece::Latest => false,
+            Piece::NoHistory => false,
         };
         self.behind.remove(&watch.ticket);
         if watch.is_behind {

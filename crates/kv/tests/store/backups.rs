@@ -6,7 +6,7 @@ use crate::random;
 use fastrand::Rng;
 use oarlock_kv::{
     Answer, Change, Level, Shared, Store,
-    backup::{self, BackupError, Checksum, Origin, SaveError},
+    backup::{self, BackupError, Checksum, Origin, SaveError, UsersPolicy},
     pb::{KeyValue, PutRequest, RangeRequest, command::Op},
 };
 
@@ -22,7 +22,7 @@ const ETCD_3_4: &[u8] = include_bytes!("../golden/etcd-3.4.db");
 const ETCD_3_5: &[u8] = include_bytes!("../golden/etcd-3.5.db");
 
 fn read(bytes: &[u8]) -> Result<Store, BackupError> {
-    let restored = backup::read(&bytes, Checksum::Required)?;
+    let restored = backup::read(&bytes, Checksum::Required, UsersPolicy::RefuseEnabled)?;
     assert_eq!((restored.left_out, restored.detached), (Vec::new(), 0));
     Ok(restored.store)
 }
@@ -165,7 +165,7 @@ fn a_store_reads_back_as_it_was_and_goes_on_alike() {
 /// At the lowest level there is no past, and a backup has none.
 #[test]
 fn a_store_without_a_past_is_saved_as_compacted() {
-    let mut store = Store::new(Level::Latest);
+    let mut store = Store::new(Level::NoHistory);
     for value in ["1", "2", "3"] {
         let put = PutRequest { key: "k".into(), value: value.into(), ..Default::default() };
         store.apply(&Op::Put(put), Answer::Unwanted).expect("a put");
@@ -233,6 +233,7 @@ fn a_backup_shows_one_moment_whatever_changes_meanwhile() {
             };
             store.apply(&Op::Put(put), Answer::Unwanted).ok();
         }
+
         let (expected, print) = (write(&store), store.fingerprint(0));
         let shared = Shared::new(store, u64::MAX);
         let saved = shared.backup(Origin::default());
@@ -284,7 +285,10 @@ fn a_damaged_backup_is_refused_or_the_backup_of_another_store() {
 
         read(&bytes).expect_err("the checksum is of every byte");
         backup::status(&&bytes[..]).ok();
-        let Ok(restored) = backup::read(&&bytes[..], Checksum::Ignored) else { continue };
+        let Ok(restored) = backup::read(&&bytes[..], Checksum::Ignored, UsersPolicy::RefuseEnabled)
+        else {
+            continue;
+        };
         accepted += 1;
 
         let mut store = restored.store;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use oarlock_kv::{
     Answer, Lessor, Level, Refusal, Rejection, Renewal, Store,
-    backup::{self, Checksum, Origin},
+    backup::{self, Checksum, Origin, UsersPolicy},
     command::{self, Entry},
     pb::{AlarmChange, AlarmMember, AlarmType, Grant, Revoke, command::Op},
 };
@@ -235,7 +235,9 @@ fn a_restored_lease_has_its_full_length() {
     leader.pass(100);
     assert_ne!(leader.store.digest(), digest);
     assert!(backup(&leader.store) == before);
-    let restored = backup::read(&&before[..], Checksum::Required).expect("whole").store;
+    let restored = backup::read(&&before[..], Checksum::Required, UsersPolicy::RefuseEnabled)
+        .expect("whole")
+        .store;
     assert_eq!(restored.lease(1).map(|lease| (lease.ttl, lease.remaining)), Some((600, None)));
 }
 
@@ -249,6 +251,7 @@ fn checkpoints_fit_the_largest_entry_that_the_log_takes() {
         }
         leader.pass(21);
         leader.now += SECOND;
+
         while let Some(entry) = leader.next() {
             assert!(entry.len() <= max_bytes, "{} bytes", entry.len());
             leader.apply(entry).expect("of this term");

@@ -80,7 +80,7 @@ fn replay(mut store: Store, examples: &str) -> (usize, usize) {
 #[test]
 fn commands_of_the_first_release_mean_what_they_meant() {
     let examples = include_str!("../golden/level-0.txt");
-    assert_eq!(replay(Store::new(Level::Latest), examples), (500, 6));
+    assert_eq!(replay(Store::new(Level::NoHistory), examples), (500, 6));
 }
 
 /// `golden/level-1.txt` holds random entries with what they meant when the servers of `oarlock` could first reach that
@@ -147,7 +147,7 @@ fn an_envelope_stands_beside_its_command_and_counts_from_level_1_on() {
     let read = |level, term| command::decode(entry.clone(), level, term).expect("a command");
     assert_eq!(read(Level::History, 7), Ok(revoke()));
     assert_eq!(read(Level::History, 8), Err(Refusal::OtherTerm));
-    assert_eq!(read(Level::Latest, 8), Ok(revoke()), "as the first release read it");
+    assert_eq!(read(Level::NoHistory, 8), Ok(revoke()), "as the first release read it");
 }
 
 /// The file has entries that add and enable users, each with the digest after it, and then the image of format 4.
@@ -169,7 +169,7 @@ fn entries_and_images_with_users_are_written_as_they_always_were() {
 }
 
 #[test]
-fn a_rise_to_the_fourth_format_keeps_the_ranges_of_the_compacted_revision() {
+fn a_level_upgrade_to_the_fourth_format_keeps_the_ranges_of_the_compacted_revision() {
     let third = unhex(include_str!("../golden/image-3.txt").trim());
     let (mut store, note) = Store::read_image(&mut &third[..]).expect("whole");
     store.raise(Level::Users);

@@ -78,6 +78,7 @@ fn hashes_of_the_past_are_what_the_digest_was() {
             store.apply(&op, Answer::Unwanted).ok();
             was.resize(store.revision() as usize + 1, 0);
             was[store.revision() as usize] = store.hash(0).expect("the latest");
+
             for revision in store.compacted().max(1)..=store.revision() {
                 assert_eq!(
                     store.hash(revision),
@@ -85,6 +86,7 @@ fn hashes_of_the_past_are_what_the_digest_was() {
                     "seed {seed}, revision {revision}"
                 );
             }
+
             if store.compacted() > 1 {
                 assert_eq!(
                     store.hash(store.compacted() - 1),
@@ -109,11 +111,13 @@ fn fingerprints_depend_on_what_can_be_read_alone() {
             if rng.u8(..20) == 0 {
                 store.purge(usize::MAX);
             }
+
             if rng.u8(..200) == 0 {
                 let mut image = Vec::new();
                 copy.write_image(0, &mut image).expect("memory");
                 copy = Store::read_image(&mut &image[..]).expect("an image").0;
             }
+
             let revision = rng.i64(store.compacted().max(1)..=store.revision());
             assert_eq!(
                 store.fingerprint(revision),

@@ -57,7 +57,7 @@ fn content(store: &Store) -> String {
     let hashes: Vec<_> = (1..=store.revision()).map(|revision| store.hash(revision)).collect();
     // An image of the lowest level does not hold the changes of its revision.
     let first_change = match store.level() {
-        Level::Latest => store.revision() + 1,
+        Level::NoHistory => store.revision() + 1,
         _ => store.first_change(),
     };
     let revisions = (store.revision(), store.compacted(), first_change);
@@ -71,7 +71,7 @@ fn content(store: &Store) -> String {
 fn a_store_reads_back_as_it_was_and_goes_on_alike() {
     for seed in 0..SEEDS {
         let mut rng = Rng::with_seed(seed);
-        let level = if rng.bool() { Level::History } else { Level::Latest };
+        let level = if rng.bool() { Level::History } else { Level::NoHistory };
         let mut original = store(&mut rng, level);
         let bytes = image(&original);
         let mut again = read(&bytes).expect("whole");
@@ -79,10 +79,12 @@ fn a_store_reads_back_as_it_was_and_goes_on_alike() {
         assert_eq!(content(&again), content(&original), "seed {seed}");
         while !original.purge(usize::MAX) {}
         assert_eq!(image(&original), bytes, "seed {seed}: what is freed does not show");
+
         if rng.bool() {
             original.raise(Level::History);
             again.raise(Level::History);
         }
+
         for _ in 0..100 {
             let op = command(&mut rng, original.level(), original.revision());
             assert_eq!(
@@ -99,7 +101,7 @@ fn a_store_reads_back_as_it_was_and_goes_on_alike() {
 /// Only the stateless checks, such as `check_put`, refuse an empty key, and a store's owner may skip them.
 #[test]
 fn a_store_with_an_empty_key_reads_back() {
-    for level in [Level::Latest, Level::History] {
+    for level in [Level::NoHistory, Level::History] {
         let mut store = Store::new(level);
         for key in ["", "a"] {
             let put = oarlock_kv::pb::PutRequest { key: key.into(), ..Default::default() };
@@ -137,8 +139,9 @@ impl std::io::Write for MutatingWriter<'_> {
 fn an_image_shows_one_moment_whatever_changes_meanwhile() {
     for seed in 0..crate::seeds(SEEDS) {
         let mut rng = Rng::with_seed(seed);
-        let level = if rng.bool() { Level::History } else { Level::Latest };
+        let level = if rng.bool() { Level::History } else { Level::NoHistory };
         let mut store = store(&mut rng, level);
+
         // Enough for several pieces.
         for number in 0..rng.u32(..4000) {
             let put = oarlock_kv::pb::PutRequest {
@@ -148,6 +151,7 @@ fn an_image_shows_one_moment_whatever_changes_meanwhile() {
             };
             store.apply(&Op::Put(put), Answer::Unwanted).ok();
         }
+
         let expected = image(&store);
         let shared = Shared::new(store, u64::MAX);
         let mut to = MutatingWriter { shared: &shared, rng, bytes: Vec::new() };
@@ -163,7 +167,7 @@ fn a_damaged_image_is_refused_or_the_image_of_another_store() {
     let mut accepted = 0;
     for seed in 0..SEEDS * 10 {
         let mut rng = Rng::with_seed(seed);
-        let level = if rng.bool() { Level::History } else { Level::Latest };
+        let level = if rng.bool() { Level::History } else { Level::NoHistory };
         let whole = image(&store(&mut rng, level));
         let mut bytes = whole.clone();
         let at = rng.usize(..bytes.len());

@@ -43,7 +43,7 @@ fn filled(keys: usize) -> Shared {
 fn an_answer_that_is_read_later_is_the_one_that_apply_builds() {
     for seed in 0..crate::seeds(300) {
         let (mut rng, level) =
-            (Rng::with_seed(seed), [Level::Latest, Level::History][seed as usize % 2]);
+            (Rng::with_seed(seed), [Level::NoHistory, Level::History][seed as usize % 2]);
         let (mut model, shared) = (Store::new(level), Shared::new(Store::new(level), u64::MAX));
         for _ in 0..20 {
             // All are pinned before the first is applied, and read when all are applied and their history is freed.
@@ -52,6 +52,7 @@ fn an_answer_that_is_read_later_is_the_one_that_apply_builds() {
             let pins: Vec<_> = ops.iter().map(|op| shared.pin_reply(op)).collect();
             let replies: Vec<_> = ops.iter().map(|op| shared.apply(op, Answer::Unwanted)).collect();
             while !shared.purge(1000) {}
+
             for ((op, pin), reply) in ops.iter().zip(pins).zip(replies) {
                 let reply = reply.map(|reply| match pin {
                     Some(pin) => complete(pin.resume(reply)).expect("it is pinned").0,

@@ -23,12 +23,12 @@ struct Keys(Store);
 
 impl Keys {
     fn new() -> Self {
-        Self(Store::new(Level::Latest))
+        Self(Store::new(Level::NoHistory))
     }
 
     fn apply(&mut self, op: Op) -> Result<Reply, Refusal> {
         let entry = encode(op).expect("not too deep");
-        self.0.apply(&decode(entry, Level::Latest, 1).expect("a command")?, Answer::Wanted)
+        self.0.apply(&decode(entry, Level::NoHistory, 1).expect("a command")?, Answer::Wanted)
     }
 
     fn put(&mut self, key: &str, value: &str) -> i64 {
@@ -185,6 +185,7 @@ fn ranges_are_what_etcd_says() {
         ("e", "\0", &[]),
         ("aa", "bb", &["b"]),
     ];
+
     for (key, end, expected) in cases {
         let response = store.range(&between(key, end)).expect("latest");
         assert_eq!(
@@ -223,6 +224,7 @@ fn answers_are_sorted_before_they_are_cut() {
         (SortTarget::Mod, SortOrder::None, 0, &["b", "d", "c", "a"]),
         (SortTarget::Value, SortOrder::Ascend, 3, &["d", "b", "c"]),
     ];
+
     for (target, order, limit, expected) in cases {
         let request = RangeRequest {
             sort_target: target.into(),
@@ -297,6 +299,7 @@ fn put_options_do_what_etcd_says() {
         Err(Refusal::LeaseNotFound)
     );
     assert_eq!(store.revision(), 6, "what is refused makes no revision");
+
     let Ok(Reply::Put(response)) =
         store.apply(Op::Put(PutRequest { prev_kv: true, ignore_value: true, ..put("a", "") }))
     else {
@@ -401,6 +404,7 @@ fn comparisons_hold_as_etcd_says() {
         ),
         (Compare { range_end: bytes("\0"), ..compare("a", Equal, TargetUnion::Version(1)) }, false),
     ];
+
     for (condition, expected) in cases {
         let request = TxnRequest { compare: vec![condition], ..Default::default() };
         let response = store.0.read_txn(&request).expect("no operations");

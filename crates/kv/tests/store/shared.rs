@@ -54,7 +54,8 @@ fn change(rng: &mut Rng, shared: &Shared) {
 
 #[test]
 fn a_long_read_shows_one_revision_whatever_changes_meanwhile() {
-    for (seed, level) in (0..20).flat_map(|seed| [(seed, Level::Latest), (seed, Level::History)]) {
+    for (seed, level) in (0..20).flat_map(|seed| [(seed, Level::NoHistory), (seed, Level::History)])
+    {
         let mut rng = Rng::with_seed(seed);
         let shared = filled(level, u64::MAX);
         for _ in 0..rng.usize(..300) {
@@ -196,7 +197,7 @@ fn an_old_page_costs_no_more_for_changes_of_other_prefixes() {
 
 #[test]
 fn a_reader_that_is_too_slow_ends_and_frees_what_it_kept() {
-    let shared = filled(Level::Latest, 50_000);
+    let shared = filled(Level::NoHistory, 50_000);
     let mut slow = shared.read(&everything()).expect("the latest");
     let overwrite = |numbers: std::ops::Range<usize>| {
         for number in numbers {
@@ -205,10 +206,12 @@ fn a_reader_that_is_too_slow_ends_and_frees_what_it_kept() {
     };
     overwrite(0..150);
     assert_eq!(slow.step(), Ok(false), "150 old values of 100 bytes are within its allowance");
+
     let mut later = shared.read(&everything()).expect("the latest");
     overwrite(150..300);
     assert_eq!(slow.step(), Err(ReadError::TooSlow));
     assert_eq!(later.step(), Ok(false), "less is kept for a reader that began later");
+
     drop(later);
     while !shared.purge(1000) {}
     assert_eq!(shared.with(Store::size).pinned_bytes, 0);
@@ -267,7 +270,7 @@ fn watchers_hear_of_every_revision_before_it_is_answered() {
 /// Two lists of everything in one transaction, read in many pieces while another thread changes the store.
 #[test]
 fn a_transaction_of_long_reads_shows_one_moment() {
-    let shared = filled(Level::Latest, u64::MAX);
+    let shared = filled(Level::NoHistory, u64::MAX);
     let range = || RequestOp { request: Some(Request::RequestRange(everything())) };
     let nested = TxnRequest { success: vec![range()], ..Default::default() };
     let nested = RequestOp { request: Some(Request::RequestTxn(nested)) };
@@ -366,8 +369,11 @@ fn a_read_with_a_limit_keeps_no_more_than_its_answer() {
     let sorted = RangeRequest { sort_order: SortOrder::Descend.into(), ..filtered.clone() };
     for request in [filtered, sorted] {
         let mut reading = shared.read(&request).expect("the latest");
-        while !reading.step().expect("nothing changes") {}
-        assert_eq!(reading.bytes(), "key 00000".len() as u64 + 100, "{request:?}");
+        let mut is_complete = false;
+        while !is_complete {
+            is_complete = reading.step().expect("nothing changes");
+            assert_eq!(reading.bytes(), "key 00000".len() as u64 + 100, "{request:?}");
+        }
         let answer = reading.finish();
         assert_eq!((answer.kvs.len(), answer.more, answer.count), (1, true, KEYS as i64));
     }

@@ -1,8 +1,9 @@
 //! The builders of transactions, against a store.
 
-use oarlock_kv::pb::{PutRequest, RangeRequest, TxnResponse, command::Op};
-use oarlock_kv::txn::CompareResult::{Equal, Greater, Less, NotEqual};
-use oarlock_kv::txn::{Compare, RequestOp, TxnRequest};
+use oarlock_kv::pb::compare::CompareResult::{Equal, Greater, Less, NotEqual};
+use oarlock_kv::pb::{
+    Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse, command::Op,
+};
 use oarlock_kv::{Answer, Reply, Store, check_txn};
 
 fn run(store: &mut Store, txn: TxnRequest) -> TxnResponse {

@@ -276,8 +276,8 @@ fn every_piece_of_a_large_lease_is_checked() {
 }
 
 #[test]
-fn users_wait_for_their_level_and_a_rise_changes_no_digest() {
-    for level in [Level::Latest, Level::History, Level::ChangedRanges] {
+fn users_wait_for_their_level_and_a_level_upgrade_changes_no_digest() {
+    for level in [Level::NoHistory, Level::History, Level::ChangedRanges] {
         let (mut store, mut rng) = (Store::new(level), Rng::with_seed(level as u64));
         for _ in 0..100 {
             let op = random::command(&mut rng, store.revision());
@@ -285,6 +285,7 @@ fn users_wait_for_their_level_and_a_rise_changes_no_digest() {
         }
         let (add, digest) = (by_root(Change::AddRole { role: "new".into() }), store.digest());
         assert_eq!(apply(&mut store, &add), Err(Refusal::LevelTooLow.into()), "{level:?}");
+
         // One member rises in place; another is restored from an image of before.
         let (mut restored, _) = Store::read_image(&mut &image(&store)[..]).expect("whole");
         for store in [&mut store, &mut restored] {
@@ -343,7 +344,7 @@ fn an_entry_names_its_caller_from_level_1_on() {
     let bytes = by("ann", op.clone()).encode().expect("not nested");
     let read = |level| Entry::decode(bytes.clone(), level, 1).expect("an entry");
     assert_eq!(
-        [read(Level::Latest), read(Level::History)],
+        [read(Level::NoHistory), read(Level::History)],
         [Ok(by("", op.clone())), Ok(by("ann", op))]
     );
     assert_eq!(command::describe(bytes), r#"put "a", 0 bytes, by user "ann""#);
@@ -359,6 +360,7 @@ fn no_description_and_no_redacted_entry_shows_a_hash() {
         Change::ChangePassword { user: "ann".into(), password: PasswordHash::new(b"ZZZZ") },
         Change::Login { token: TokenHash([b'Z'; 32]), issued: 7 },
     ];
+
     for entry in changes.map(by_root) {
         let bytes = entry.clone().encode().expect("not nested");
         let masked: Vec<u8> =
@@ -367,6 +369,7 @@ fn no_description_and_no_redacted_entry_shows_a_hash() {
         let texts = format!("{} {entry:?} {:?}", command::describe(bytes), protected());
         assert!(!texts.contains("ZZ") && !texts.contains("90, 90"), "{texts}");
     }
+
     for other in
         [by("ann", Op::Put(put("ZZZZ", 0))).encode().expect("not nested"), "no entry".into()]
     {
@@ -378,7 +381,7 @@ fn no_description_and_no_redacted_entry_shows_a_hash() {
 const ETCD: &[u8] = include_bytes!("../golden/etcd-3.5-users.db");
 
 fn restore(bytes: &[u8], policy: UsersPolicy) -> Result<backup::Restored, BackupError> {
-    backup::read_with(&bytes, Checksum::Required, policy)
+    backup::read(&bytes, Checksum::Required, policy)
 }
 
 fn save(store: &Store) -> Vec<u8> {
@@ -406,7 +409,7 @@ fn a_backup_of_etcd_brings_its_users_only_to_an_owner_that_asks_for_them() {
     let open = restore(ETCD, UsersPolicy::LeaveOut).expect("a real backup");
     assert_eq!(open.left_out, [("authRoles".to_owned(), 3), ("authUsers".to_owned(), 3)]);
     assert_eq!((open.store.level(), open.store.users()), (Level::History, &Default::default()));
-    let refused = backup::read(&ETCD, Checksum::Required);
+    let refused = backup::read(&ETCD, Checksum::Required, UsersPolicy::RefuseEnabled);
     assert!(matches!(refused, Err(BackupError::UsersEnabled)), "{refused:?}");
 }
 
@@ -419,6 +422,7 @@ fn a_backup_holds_users_whether_they_are_enabled_or_not() {
         Change::AddUser { user: "empty".into(), password: Some(PasswordHash::new(b"")) },
         Change::Disable,
     ];
+
     for change in user(&long).into_iter().chain(more) {
         apply(&mut store, &by_root(change)).expect("valid");
         let again = restore(&save(&store), UsersPolicy::Keep).expect("as written").store;

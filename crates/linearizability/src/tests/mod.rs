@@ -42,6 +42,7 @@ fn says_what_brute_force_says() {
         let mut rng = fastrand::Rng::with_seed(seed);
         let history = random(&mut rng);
         let truth = explained(&MODEL, &history);
+
         match check(&MODEL, &history, &Limits::default()) {
             Ok(()) => assert!(truth, "seed {seed}: nothing explains {history:#?}"),
             Err(CheckError::Contradiction(found)) => {
@@ -113,6 +114,7 @@ fn a_guess_at_the_order_changes_nothing() {
         order.truncate(rng.usize(1..=history.len() + 2));
         let (one, other) = (rng.usize(0..order.len()), rng.usize(0..order.len()));
         order.swap(one, other);
+
         match check_guess(&MODEL, &history, &order, &Limits::default()) {
             Ok(()) => assert!(truth, "seed {seed}: nothing explains {history:#?}"),
             Err(CheckError::Contradiction(found)) => {

@@ -77,6 +77,10 @@ impl SnapshotStore for SnapshotFiles {
         let id = SnapshotId { index: keep_from, term: 0 };
         self.0.purge(keep_from).map(drop).map_err(|error| snapshot_error(id, error))
     }
+
+    fn lost(&self) -> Vec<SnapshotId> {
+        self.0.lost().into_iter().map(|id| SnapshotId::new(id.index, id.term)).collect()
+    }
 }
 
 struct FileSink {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use oarlock_membership::record;
-use oarlock_wal::{Maintainer, Ticket, Vfs, Wal, snapshot};
+use oarlock_wal::{Ticket, Vfs, Wal, snapshot};
 use prost::Message;
 
 use super::reader::WalReader;
@@ -38,7 +38,6 @@ pub struct WalOptions {
     dir: PathBuf,
     log: oarlock_wal::Options,
     snapshots: snapshot::Options,
-    maintainer: bool,
 }
 
 /// Why a [`WalStore`] could not be opened.
@@ -71,7 +70,6 @@ impl WalOptions {
             dir: dir.as_ref().to_owned(),
             log: oarlock_wal::Options::new().verify(true),
             snapshots: snapshot::Options::new(),
-            maintainer: true,
         }
     }
 
@@ -135,12 +133,12 @@ impl WalOptions {
         self
     }
 
-    /// Whether a thread prepares segments, writes marks, and removes the files of a long release in the background. On
-    /// by default. A simulation that must not depend on threads prepares and marks through [`WalStore::wal`], and each
-    /// of its releases removes all its files at once.
+    /// Whether a thread prepares segments, writes marks, and removes the files of a long release in the background; see
+    /// [`oarlock_wal::Options::maintainer`]. On by default, except on a simulated disk. Without it, prepare and mark
+    /// through [`WalStore::wal`]; each release then removes all its files at once.
     #[must_use]
     pub fn maintainer(mut self, on: bool) -> Self {
-        self.maintainer = on;
+        self.log = self.log.maintainer(on);
         self
     }
 
@@ -197,16 +195,13 @@ impl WalOptions {
 
     fn finish(self, wal: Wal) -> Result<WalStore, WalStoreError> {
         let snapshots = SnapshotFiles::open_with(self.dir.join("snap"), self.snapshots)?;
-        let maintainer = self.maintainer.then(|| Maintainer::spawn(&wal)).transpose()?;
-        Ok(WalStore { maintainer, wal, snapshots, buffer: Vec::new() })
+        Ok(WalStore { wal, snapshots, buffer: Vec::new() })
     }
 }
 
 /// A [`LogStore`] in files.
 #[derive(Debug)]
 pub struct WalStore {
-    /// Declared before the log, so that the thread has ended when the log closes.
-    maintainer: Option<Maintainer>,
     wal: Wal,
     snapshots: SnapshotFiles,
     /// Kept between appends to reuse its memory.
@@ -296,27 +291,25 @@ impl LogStore for WalStore {
     }
 
     fn close(self: Box<Self>) -> Result<(), LogError> {
-        let Self { maintainer, wal, .. } = *self;
-        drop(maintainer);
-        wal.close().map_err(log_error)
+        self.wal.close().map_err(log_error)
     }
 }
 
 /// Appends a batch. A snapshot mark repeats the metadata and the hard state, so that a repair needs no record before it
 /// (W14). If there is no room for them, the mark goes alone, because it frees space.
+///
+/// A batch replaces entries of any term (W19), since the node splits a large `Ready`, and asks for snapshots.
 fn append(wal: &Wal, batch: &oarlock_wal::Batch<'_>) -> Result<Ticket, oarlock_wal::Error> {
     use oarlock_wal::Error::{NoSpace, NotPrepared, TooLarge};
     if batch.compact.is_none() && batch.install.is_none() {
-        return wal.append(batch);
+        return wal.append_replacing(batch);
     }
 
     let mut complete = batch.clone();
     complete.metadata.get_or_insert_with(|| wal.metadata());
     complete.hard_state.get_or_insert_with(|| wal.hard_state());
-    // The log may continue a leader's snapshot, if the member has asked for it or has unwritten entries.
-    let write = if batch.install.is_some() { Wal::append_replacing } else { Wal::append };
-    match write(wal, &complete) {
-        Err(NoSpace { .. } | NotPrepared { .. } | TooLarge { .. }) => write(wal, batch),
+    match wal.append_replacing(&complete) {
+        Err(NoSpace { .. } | NotPrepared { .. } | TooLarge { .. }) => wal.append_replacing(batch),
         result => result,
     }
 }

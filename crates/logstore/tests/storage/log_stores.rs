@@ -60,7 +60,6 @@ mod wal {
     use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
 
     use super::*;
-    use crate::slog_bridge::{install_logger, seen_with};
 
     /// Each log is on a simulated disk of its own. A power cut loses all, none, or a random part of the unsynced
     /// writes.
@@ -185,13 +184,14 @@ mod wal {
     }
 
     #[test]
-    fn a_snapshot_of_the_leader_that_the_log_continues_causes_no_warning() {
-        install_logger();
+    fn the_store_replaces_entries_of_the_same_term_and_a_log_that_continues_a_snapshot() {
         let mut log = options(&SimDisk::new()).create().expect("a new disk takes a log");
-        log.append(&LogBatch::of(&entries(1, 9, 4711))).expect("fits");
-        log.append(&LogBatch { install: Some(mark(5, 4711)), ..LogBatch::default() })
-            .expect("fits");
-        assert_eq!(seen_with("of term 4711"), [], "W19");
+        log.append(&LogBatch::of(&entries(1, 9, 1))).expect("fits");
+        log.append(&LogBatch::of(&entries(7, 7, 1))).expect("W19");
+        assert_eq!(log.wal().last_index(), 7);
+
+        log.append(&LogBatch { install: Some(mark(5, 1)), ..LogBatch::default() }).expect("W19");
+        assert_eq!((log.wal().first_index(), log.wal().last_index()), (6, 5));
     }
 
     #[test]
@@ -278,13 +278,16 @@ mod wal {
         let store = log.snapshots();
         let id = SnapshotId { index: 7, term: 2 };
         assert!(store.newest(&|_| true).expect("readable").is_none());
+
         let mut dropped = store.create(id).expect("room");
         dropped.write_all(b"never committed").expect("room");
         drop(dropped);
         assert!(store.open(id).is_err());
+
         let mut sink = store.create(id).expect("room");
         sink.write_all(b"content").expect("room");
         assert_eq!(sink.commit().expect("room"), 7);
+
         let mut source = store.open(id).expect("committed");
         let mut content = String::new();
         source.content.read_to_string(&mut content).expect("whole");

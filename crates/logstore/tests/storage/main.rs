@@ -3,4 +3,6 @@
 mod conformance;
 mod encoding;
 mod log_stores;
+#[cfg(feature = "wal")]
+mod raft_loop;
 mod slog_bridge;

@@ -1,5 +1,7 @@
 //! Checks changes of the members, and applies them.
 
+use std::collections::BTreeMap;
+
 use crate::{
     Applied, AppliedEntry, Change, ChangeEntry, ChangeError, Cluster, Configuration, Member,
 };
@@ -158,10 +160,16 @@ impl Cluster {
 
     /// Compares URLs as text, as every version does, because all members must judge an entry alike.
     fn check_urls_free(&self, id: u64, peer_urls: &[String]) -> Result<(), ChangeError> {
+        let mut owners = BTreeMap::new();
+        for other in self.members().filter(|member| member.id != id) {
+            for url in &other.peer_urls {
+                owners.entry(url).or_insert(other.id);
+            }
+        }
+
         for url in peer_urls {
-            let mut others = self.members().filter(|member| member.id != id);
-            if let Some(owner) = others.find(|other| other.peer_urls.contains(url)) {
-                return Err(ChangeError::UrlInUse { url: url.clone(), owner: owner.id });
+            if let Some(&owner) = owners.get(url) {
+                return Err(ChangeError::UrlInUse { url: url.clone(), owner });
             }
         }
         Ok(())

@@ -52,7 +52,7 @@ crate::debug::debug_as_message!(HeadError);
 #[derive(Clone, PartialEq, Message)]
 struct Extension {
     #[prost(btree_map = "fixed64, fixed64", tag = "16")]
-    births: BTreeMap<u64, u64>,
+    directory_ids: BTreeMap<u64, u64>,
     #[prost(btree_map = "fixed64, message", tag = "17")]
     profiles: BTreeMap<u64, Profile>,
     #[prost(fixed64, repeated, tag = "18")]
@@ -67,12 +67,12 @@ struct Extension {
 impl Cluster {
     /// Encodes this cluster as a [`ClusterRecord`], for the head (metadata) of a snapshot. Equal clusters give equal
     /// bytes. Profiles, awaited promotions and the history follow the record. In a report, so do the [ids of data
-    /// directories](Self::birth) and the [proof of a rescue](Self::rescue_proof).
+    /// directories](Self::directory_id) and the [proof of a rescue](Self::rescue_proof).
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = ClusterRecord::from(self).encode_to_vec();
         let extension = Extension {
-            births: self.births.clone(),
+            directory_ids: self.directory_ids.clone(),
             profiles: self.profiles.clone(),
             future_voters: self.future_voters.iter().copied().collect(),
             history: self.history,
@@ -88,10 +88,10 @@ impl Cluster {
     /// [`HeadError`]. No input causes a panic.
     pub fn decode(bytes: &[u8]) -> Result<Self, HeadError> {
         let cluster: Self = ClusterRecord::decode(bytes)?.try_into()?;
-        let Extension { births, profiles, future_voters, history, rescue_proof } =
+        let Extension { directory_ids, profiles, future_voters, history, rescue_proof } =
             Extension::decode(bytes)?;
         let future_voters = future_voters.into_iter().collect();
-        let cluster = Self { births, profiles, future_voters, history, ..cluster };
+        let cluster = Self { directory_ids, profiles, future_voters, history, ..cluster };
         Ok(cluster.with_rescue_proof(rescue_proof))
     }
 }

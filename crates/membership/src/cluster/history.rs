@@ -90,22 +90,21 @@ impl Cluster {
 
 /// # What only a member's report holds
 impl Cluster {
-    /// The *birth id*: the random number that the member's data directory got when it was created, if the member has
-    /// run and another member reported it. If a member finds a number here that is not its own, or any number before
-    /// its first start, it has lost the votes and entries of the earlier directory.
+    /// The *directory id*: the random number that the member's data directory got when it was created, if the member
+    /// has run and another member reported it. If a member finds a number here that is not its own, or any number
+    /// before its first start, it has lost the votes and entries of the earlier directory.
     ///
-    /// Always `None` in the applied membership, and in reports of preview 1.
+    /// Always `None` in the applied membership, and in the reports of members that do not track these ids.
     #[must_use]
-    #[doc(alias = "data_dir_id")]
-    pub fn birth(&self, id: u64) -> Option<u64> {
-        self.births.get(&id).copied()
+    pub fn directory_id(&self, id: u64) -> Option<u64> {
+        self.directory_ids.get(&id).copied()
     }
 
-    /// Adds the [random ids of the members' data directories](Self::birth), which a member's report carries in addition
-    /// to the membership.
+    /// Adds the [random ids of the members' data directories](Self::directory_id), which a member's report carries in
+    /// addition to the membership.
     #[must_use]
-    pub fn with_births(self, births: BTreeMap<u64, u64>) -> Self {
-        Self { births, ..self }
+    pub fn with_directory_ids(self, directory_ids: BTreeMap<u64, u64>) -> Self {
+        Self { directory_ids, ..self }
     }
 
     /// The proof in the report of a member that was rescued. Always `None` in the applied membership.

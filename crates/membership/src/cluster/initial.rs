@@ -1,4 +1,4 @@
-//! Founds a cluster: parses and checks the list of initial members, and creates the first entries of the log.
+//! Bootstraps a cluster: parses and checks the list of initial members, and creates the first entries of the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,10 @@ use prost::Message;
 use super::levels::leveled_id;
 use crate::change::context::json;
 use crate::record::{ConfChange, ConfChangeType};
-use crate::{Cluster, DEFAULT_MAX_LEARNERS, EntryKind, Levels, Member, PlannedEntry, cluster_id};
+use crate::{
+    Cluster, DEFAULT_MAX_LEARNERS, EntryKind, Levels, Member, PlannedEntry, UrlFault,
+    check_peer_url, cluster_id,
+};
 
 /// Why the list of initial members is invalid. The error is in the flags; nothing was written.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -67,63 +70,6 @@ pub enum InitialError {
 
 crate::debug::debug_as_message!(InitialError);
 
-/// What is wrong with a peer URL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum UrlFault {
-    /// The URL does not begin with `http://` or `https://`.
-    #[error("does not begin with http:// or https://")]
-    Scheme,
-    /// The URL is not a host and a port.
-    #[error("is not of the form scheme://host:port")]
-    HostPort,
-    /// The port is not a number from 1 to 65535.
-    #[error("has no valid port")]
-    Port,
-    /// Something follows the port.
-    #[error("must not have anything after the port, not even a slash")]
-    Path,
-}
-
-/// Checks that a peer URL is `http://host:port` or `https://host:port` and nothing more.
-///
-/// So does `NewURLs` in etcd's `client/pkg/types/urls.go`, which also allows unix sockets. A link-local IPv6 address
-/// may have a zone, as in `[fe80::1%25eth0]` or `[fe80::1%eth0]`. `oarlock-transport` can dial every URL that passes.
-///
-/// # Errors
-/// [`UrlFault`].
-///
-/// ```
-/// use oarlock_membership::{UrlFault, check_peer_url};
-/// assert_eq!(check_peer_url("http://[::1]:2380"), Ok(()));
-/// assert_eq!(check_peer_url("http://10.0.0.1"), Err(UrlFault::HostPort));
-/// ```
-pub fn check_peer_url(url: &str) -> Result<(), UrlFault> {
-    let rest = url
-        .strip_prefix("http://")
-        .or_else(|| url.strip_prefix("https://"))
-        .ok_or(UrlFault::Scheme)?;
-    if rest.contains(['/', '?', '#']) {
-        return Err(UrlFault::Path);
-    }
-
-    let (host, port) = rest.rsplit_once(':').ok_or(UrlFault::HostPort)?;
-    let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let is_host = match bracketed {
-        Some(address) => crate::url::ipv6(address).is_some(),
-        None => !host.is_empty() && !host.contains([':', '[', ']']),
-    };
-    if !is_host || host.len() > 255 || host.contains(|c: char| c.is_whitespace() || c == '@') {
-        return Err(UrlFault::HostPort);
-    }
-
-    let is_digits = port.bytes().all(|byte| byte.is_ascii_digit());
-    match port.parse::<u16>() {
-        Ok(1..) if is_digits => Ok(()),
-        _ => Err(UrlFault::Port),
-    }
-}
-
 /// Parses the value of `--initial-cluster`: `name=url` pairs, separated by commas.
 ///
 /// A name that occurs several times has several URLs, as in etcd. The members are in the order in which their names
@@ -152,7 +98,7 @@ pub fn parse_initial_cluster(list: &str) -> Result<Vec<(String, Vec<String>)>, I
 }
 
 /// Checks a list of names and URLs, and returns its members in the order of the list.
-pub(crate) fn founding_members<N, L, U>(
+pub(crate) fn initial_members<N, L, U>(
     token: &str,
     list: &[(N, L)],
 ) -> Result<Vec<Member>, InitialError>
@@ -187,7 +133,7 @@ where
             }
         }
 
-        let member = Member::founding(name, urls.iter().map(AsRef::as_ref), token);
+        let member = Member::initial(name, urls.iter().map(AsRef::as_ref), token);
         if let Some(first) = ids_seen.insert(member.id, name.to_string()) {
             return Err(InitialError::DuplicateId {
                 id: member.id,
@@ -212,7 +158,7 @@ impl Cluster {
             max_learners: DEFAULT_MAX_LEARNERS,
             epoch: 0,
             levels: Levels::ZERO,
-            births: BTreeMap::new(),
+            directory_ids: BTreeMap::new(),
             profiles: BTreeMap::new(),
             future_voters: BTreeSet::new(),
             history: None,
@@ -224,7 +170,7 @@ impl Cluster {
     /// are derived as in etcd, and all members are voters.
     ///
     /// The result already contains all members. The applied membership starts with [`Cluster::new`], and reaches the
-    /// same state when [`Cluster::founding_entries`] are applied.
+    /// same state when [`Cluster::bootstrap_entries`] are applied.
     ///
     /// # Errors
     /// [`InitialError`]: an empty list; a name, URL or id that occurs twice; a member without a URL; a malformed URL.
@@ -234,7 +180,7 @@ impl Cluster {
         L: AsRef<[U]>,
         U: AsRef<str>,
     {
-        let members = founding_members(token, members)?;
+        let members = initial_members(token, members)?;
         let id = cluster_id(members.iter().map(|member| member.id));
         let members = members.into_iter().map(|member| (member.id, Box::new(member))).collect();
         Ok(Self { members, ..Self::new(id) })
@@ -257,7 +203,7 @@ impl Cluster {
     /// The same initial members, bootstrapped at these levels instead of 0 and 0. All initial members must use the same
     /// levels. The levels are part of the cluster's id, so members with different levels refuse each other.
     #[must_use]
-    pub fn founded_at(self, levels: Levels) -> Self {
+    pub fn bootstrapped_at(self, levels: Levels) -> Self {
         let id = if levels == Levels::ZERO { self.id } else { leveled_id(self.id, levels) };
         Self { id, levels, ..self }
     }
@@ -266,9 +212,9 @@ impl Cluster {
     /// `hash` is the SHA-256 of that content. It becomes part of the cluster's id, so initial members with different
     /// backups refuse each other, and so do the members of the cluster that the backup was taken from.
     ///
-    /// Set the levels first ([`Cluster::founded_at`]), because they are part of the id as well.
+    /// Set the levels first ([`Cluster::bootstrapped_at`]), because they are part of the id as well.
     #[must_use]
-    pub fn founded_with(self, hash: &[u8; 32]) -> Self {
+    pub fn bootstrapped_with(self, hash: &[u8; 32]) -> Self {
         Self { id: crate::id::backup_id(self.id, hash), ..self }
     }
 
@@ -279,12 +225,12 @@ impl Cluster {
     /// an *empty* initial configuration. If the configuration at index 0 had members, a member that joins later and
     /// replays the log could elect itself.
     #[must_use]
-    pub fn founding_entries(&self) -> Vec<PlannedEntry> {
-        (1..).zip(self.members()).map(|(index, member)| founding_entry(index, member)).collect()
+    pub fn bootstrap_entries(&self) -> Vec<PlannedEntry> {
+        (1..).zip(self.members()).map(|(index, member)| bootstrap_entry(index, member)).collect()
     }
 }
 
-fn founding_entry(index: u64, member: &Member) -> PlannedEntry {
+fn bootstrap_entry(index: u64, member: &Member) -> PlannedEntry {
     let change = ConfChange {
         context: json(member).into(),
         ..ConfChange::new(ConfChangeType::AddNode, member.id)

@@ -1,7 +1,7 @@
 //! Finds the member of a running cluster as which a new process joins.
 
 use crate::Member;
-use crate::cluster::initial::{InitialError, founding_members};
+use crate::cluster::initial::{InitialError, initial_members};
 
 /// Why a process cannot join the cluster of its peers. Nothing was written. Change the flags or the member list before
 /// the next attempt.
@@ -79,7 +79,7 @@ where
     L: AsRef<[U]>,
     U: AsRef<str>,
 {
-    let listed = founding_members("", list)?;
+    let listed = initial_members("", list)?;
     if listed.len() != members.len() {
         return Err(JoinError::Count { listed: listed.len(), present: members.len() });
     }
@@ -151,6 +151,7 @@ mod tests {
             name: "x".into(),
             urls: urls.iter().map(ToString::to_string).collect(),
         };
+
         let refused = |list: &[(&str, &[&str])], members: &[Member], error: JoinError| {
             assert_eq!(match_peers(list, members, "x"), Err(error), "{list:?}");
         };
@@ -160,6 +161,7 @@ mod tests {
             &[member(1, &[A]), member(2, &[B])],
             JoinError::Count { listed: 1, present: 2 },
         );
+
         refused(&[("x", &[A])], &[member(1, &[B])], no_such(&[A]));
         refused(&[("x", &[A, B])], &[member(1, &[A])], no_such(&[A, B]));
         refused(&[("x", &[A])], &[member(1, &[A, B])], no_such(&[A]));

@@ -10,8 +10,8 @@ use crate::Cluster;
 /// The levels on which a cluster has agreed. A level is a cluster-wide feature version: it says which formats of
 /// entries and snapshots its members may write.
 ///
-/// A level is raised when every member can read its formats, and is never lowered. Levels 0 and 0 are the formats of
-/// preview 1.
+/// A level is raised when every member can read its formats, and is never lowered. Levels 0 and 0 are the oldest
+/// formats.
 ///
 /// ```
 /// use oarlock_membership::Levels;
@@ -29,7 +29,7 @@ pub struct Levels {
 }
 
 impl Levels {
-    /// The levels of preview 1.
+    /// The lowest levels, which every release reads.
     pub const ZERO: Self = Self { library: 0, machine: 0 };
 
     /// Higher than all others: covers everything.
@@ -117,9 +117,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn founders_at_different_levels_found_different_clusters() {
+    fn founders_at_different_levels_bootstrap_different_clusters() {
         let founders = || Cluster::from_initial("t", &[("a", ["http://a:1"])]).expect("valid");
-        let at = |library, machine| founders().founded_at(Levels { library, machine });
+        let at = |library, machine| founders().bootstrapped_at(Levels { library, machine });
         assert_eq!(at(0, 0), founders(), "level 0 keeps the id of the first release");
         let ids = [founders().id(), at(1, 0).id(), at(1, 1).id(), at(2, 0).id()];
         for (position, id) in ids.iter().enumerate() {

@@ -180,6 +180,7 @@ mod tests {
                 "{members:?}"
             );
         }
+
         assert_eq!(
             cluster("VVv").ready_to_add_voter(Member::is_started),
             Err(NotReady { voters: 4, needed: 3, counting: 2 })

@@ -242,6 +242,7 @@ fn disagreement_names_every_id() {
             illegal: None,
         })
     };
+
     assert_eq!(cluster.agrees_with(&state(&[3, 2], &[1])), Ok(()));
     assert_eq!(cluster.agrees_with(&state(&[2], &[1])), disagree(&[3], &[], &[]));
     assert_eq!(cluster.agrees_with(&state(&[2, 3, 4], &[1])), disagree(&[], &[4], &[]));
@@ -298,6 +299,7 @@ fn a_damaged_snapshot_head_is_refused() {
         edit(&mut record);
         Cluster::decode(&record.encode_to_vec()).expect_err("damaged")
     };
+
     assert_eq!(decode(|record| record.version = 2), HeadError::Version { version: 2 });
     assert_eq!(decode(|record| record.version = 0), HeadError::Version { version: 0 });
     assert_eq!(decode(|record| record.members[0].id = 0), HeadError::ZeroId);

@@ -214,6 +214,7 @@ fn unknown_changes_stop_the_fold() {
     };
     let unknown_transition = &[0x08, 7];
     let step_of_unknown_type = &[0x12, 2, 0x08, 3];
+
     for (kind, data) in [
         (EntryKind::ConfChange, &[0x10, 3, 0x18, 1][..]), // etcd's number for adding a learner
         (EntryKind::ConfChange, &[0xff]),

@@ -1,4 +1,4 @@
-//! Founds clusters, from `--initial-cluster` to the first entries of a log.
+//! Bootstraps clusters, from `--initial-cluster` to the first entries of a log.
 
 use oarlock_membership::record::ConfState;
 use oarlock_membership::{
@@ -10,7 +10,7 @@ const PROCFILE: &str =
     "infra3=http://127.0.0.1:32380,infra1=http://127.0.0.1:12380,infra2=http://127.0.0.1:22380";
 
 #[test]
-fn a_flag_founds_the_cluster_that_etcd_founds() {
+fn a_flag_bootstraps_the_cluster_that_etcd_bootstraps() {
     let cluster =
         Cluster::from_initial("etcd-cluster-1", &parse_initial_cluster(PROCFILE).expect("a list"))
             .expect("a cluster");
@@ -29,18 +29,19 @@ fn a_flag_founds_the_cluster_that_etcd_founds() {
 }
 
 #[test]
-fn applying_the_founding_entries_gives_the_founded_cluster() {
-    let founded =
+fn applying_the_bootstrap_entries_gives_the_bootstrapped_cluster() {
+    let bootstrapped =
         Cluster::from_initial("etcd-cluster-1", &parse_initial_cluster(PROCFILE).expect("a list"))
             .expect("a cluster");
-    let entries = founded.founding_entries();
-    let (mut applied, mut configuration) = (Cluster::new(founded.id()), Configuration::default());
+    let entries = bootstrapped.bootstrap_entries();
+    let (mut applied, mut configuration) =
+        (Cluster::new(bootstrapped.id()), Configuration::default());
     for (entry, index) in entries.iter().zip(1..) {
         assert_eq!((entry.index, entry.term), (index, 1));
         let change = ChangeEntry::read(&entry.view()).expect("readable").expect("a conf change");
         configuration = applied.apply_entry(&configuration, &change).expect("legal").configuration;
     }
-    assert_eq!(applied, founded);
+    assert_eq!(applied, bootstrapped);
     assert_eq!(applied.agrees_with(&configuration.to_conf_state()), Ok(()));
     let views = entries.iter().map(|entry| entry.view());
     assert_eq!(ids_from(&ConfState::default(), views).expect("readable"), configuration);
@@ -48,15 +49,18 @@ fn applying_the_founding_entries_gives_the_founded_cluster() {
 
 /// The context equals etcd's, byte for byte.
 #[test]
-fn a_founding_entry_is_etcds() {
-    let founded = Cluster::from_initial("etcd-cluster", &[("default", ["http://localhost:2380"])])
-        .expect("a cluster");
-    let mut entries = founded.founding_entries();
+fn a_bootstrap_entry_is_etcds() {
+    let bootstrapped =
+        Cluster::from_initial("etcd-cluster", &[("default", ["http://localhost:2380"])])
+            .expect("a cluster");
+    let mut entries = bootstrapped.bootstrap_entries();
     assert_eq!(entries.len(), 1);
+
     let data = entries.remove(0).data;
     let context =
         br#"{"id":10276657743932975437,"peerURLs":["http://localhost:2380"],"name":"default"}"#;
     assert!(data.ends_with(context), "{data:?}");
+
     let header = [
         0x18,
         0xcd,
@@ -96,13 +100,13 @@ fn faulty_lists_say_what_is_wrong() {
     refused(&[("a", &["x:1"])], bad("x:1", UrlFault::Scheme));
     refused(&[("a", &["http://x"])], bad("http://x", UrlFault::HostPort));
     // URLs are hashed without a separator, so ids differ reliably only for well-formed URLs.
-    let id = Member::founding("a", ["http://x:1", "http://y:1"], "").id;
+    let id = Member::initial("a", ["http://x:1", "http://y:1"], "").id;
     refused(
         &[("a", &["http://x:1", "http://y:1"]), ("b", &["http://x:1http://y:1"])],
         E::BadUrl { name: "b".into(), url: "http://x:1http://y:1".into(), fault: UrlFault::Path },
     );
     assert_eq!(
-        Member::founding("b", ["http://x:1http://y:1"], "").id,
+        Member::initial("b", ["http://x:1http://y:1"], "").id,
         id,
         "which is why URLs are checked"
     );

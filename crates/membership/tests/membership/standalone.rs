@@ -115,6 +115,7 @@ fn appended_changes_are_etcds() {
         assert_eq!(plan.hard_state, HardState { term: term + 1, vote: own, commit: last });
         assert_eq!(plan.removed, ids.iter().copied().filter(|&id| id != own).collect::<Vec<_>>());
     };
+
     check(&[1], 1, (1, 1), &[]);
     check(&[1, 2], 1, (1, 1), &["2/2 remove 2"]);
     check(&[1, 2, 3], 1, (2, 2), &["3/3 remove 2", "4/3 remove 3"]);
@@ -131,7 +132,7 @@ fn a_member_that_is_added_keeps_its_urls() {
     assert_eq!(change.changes, [Change::AddVoter(member(1))]);
 }
 
-/// Three founding members, an acknowledged write and, above the commit index, an unacknowledged addition.
+/// Three bootstrap members, an acknowledged write and, above the commit index, an unacknowledged addition.
 fn with_tail() -> Case {
     let entries = log(1, 1, &[Some(add(1)), Some(add(2)), Some(add(3)), None, None, Some(add(4))]);
     Case::new(1, entries).commit(4)
@@ -225,6 +226,7 @@ fn learners_are_removed_wherever_they_are_known_from() {
         appended_to(ConfState::default(), &[Some(in_the_log)]),
         ["7/2 remove 2", "8/2 remove 3"]
     );
+
     let future_learner = ConfState {
         voters_outgoing: vec![1, 3],
         learners_next: vec![3],
@@ -259,6 +261,7 @@ fn ordinary_entries_reach_the_membership() {
         1,
         &[Some(add(1)), Some(add(2)), None, Some(ChangeEntry::new(Change::AddVoter(moved)))],
     );
+
     let survivor = Survivor {
         member: &member(1),
         cluster_id: CLUSTER_ID,
@@ -268,12 +271,14 @@ fn ordinary_entries_reach_the_membership() {
         snapshot_term: 0,
         hard_state: HardState { term: 1, vote: 1, commit: 4 },
     };
+
     let update = |cluster: &mut Cluster, _: &EntryView<'_>| {
         cluster.update_peer_urls(2, &["http://elsewhere:1".into()]).expect("free");
     };
     let with_updates =
         StandalonePlan::new(&survivor, views(&entries), KEEP, 1, update).expect("a plan");
     assert_eq!((with_updates.removed, with_updates.refused), (vec![2, 3], vec![]));
+
     let without_updates =
         StandalonePlan::new(&survivor, views(&entries), KEEP, 1, |_, _| ()).expect("a plan");
     assert_eq!((without_updates.removed, without_updates.refused), (vec![2], vec![4]));
@@ -295,6 +300,7 @@ fn entries_before_the_snapshot_are_passed_over() {
     let plan = case.plan(KEEP).expect("a plan");
     assert_eq!(plan.kept.map(|span| (span.first, span.last)), Some((4, 5)));
     assert_eq!(plan.removed, [2, 3]);
+
     // The commit index may be lower than the snapshot's index, which proves more.
     let case = case.commit(1);
     assert_eq!(case.plan(KEEP).expect("a plan").kept_uncommitted, 2);
@@ -406,6 +412,7 @@ standalone restart of member 1, rescue 1
 "
     );
     assert_eq!(plan.to_string(), expected);
+
     let kept = with_tail().plan(KEEP).expect("a plan").keep_cluster_id().to_string();
     assert!(kept.contains("  discarded    nothing\n"), "{kept}");
     assert!(
@@ -431,6 +438,7 @@ fn a_dry_run_is_json_too() {
     assert_eq!(json["hard_state"], serde_json::json!({"term": 2, "vote": 1, "commit": 3}));
     assert_eq!(json["configuration"]["voters"], serde_json::json!([1, 2]));
     assert_eq!(json["cluster_id"].as_u64(), Some(plan.cluster_id));
+
     let entry = &json["appended"][0];
     assert_eq!(
         (&entry["index"], &entry["change"]),

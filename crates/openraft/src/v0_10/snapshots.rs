@@ -7,9 +7,9 @@ use std::sync::Arc;
 use futures_core::Stream;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
-use openraft::{LogIdOptionExt, RaftSnapshotBuilder, RaftTypeConfig, Snapshot};
+use openraft::{RaftSnapshotBuilder, RaftTypeConfig, Snapshot};
 
-use super::each_version::{applied, check_installed};
+use super::each_version::{IndexAfter, applied, check_installed};
 use super::{DiskSnapshotBuilder, DiskSnapshots};
 use crate::owner::announce;
 use crate::snapshots::Files;
@@ -37,16 +37,16 @@ impl<M> DiskSnapshots<M> {
     {
         let files = Files::new(options.snapshot_disk.clone(), dir.into())?;
         let own = machine.get_current_snapshot().await.map_err(Error::of_machine)?;
-        let applied = applied(&mut machine).await?.next_index();
-        let covered = own.as_ref().map_or(0, |own| own.meta.last_log_id.next_index());
+        let applied = applied(&mut machine).await?.index_after();
+        let covered = own.as_ref().map_or(0, |own| own.meta.last_log_id.index_after());
         files.require(covered.max(applied));
 
         if let Some(Snapshot { meta, snapshot }) = load::<C, M::SnapshotData>(&files).await?.or(own)
-            && meta.last_log_id.next_index() > applied
+            && meta.last_log_id.index_after() > applied
         {
             machine.install_snapshot(&meta, snapshot).await.map_err(Error::of_machine)?;
             check_installed(&mut machine, &meta).await?;
-            files.require(meta.last_log_id.next_index());
+            files.require(meta.last_log_id.index_after());
         }
         Ok(Self { machine, files })
     }
@@ -62,7 +62,7 @@ async fn save<C: RaftTypeConfig, Data: SnapshotBytes>(
     files: &Arc<Files>,
     Snapshot { meta, snapshot }: SnapshotOf<C, Data>,
 ) -> io::Result<SnapshotOf<C, Data>> {
-    let data = files.save(meta.last_log_id.next_index(), &meta, snapshot).await?;
+    let data = files.save(meta.last_log_id.index_after(), &meta, snapshot).await?;
     Ok(Snapshot { meta, snapshot: data })
 }
 
@@ -117,7 +117,7 @@ where
         let copy = SnapshotBytes::from_bytes(bytes.clone())?;
         self.machine.install_snapshot(meta, copy).await?;
         check_installed(&mut self.machine, meta).await?;
-        self.files.save(meta.last_log_id.next_index(), meta, bytes).await?;
+        self.files.save(meta.last_log_id.index_after(), meta, bytes).await?;
         Ok(())
     }
 

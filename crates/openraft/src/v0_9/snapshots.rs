@@ -4,11 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use openraft_0_9::storage::RaftStateMachine;
-use openraft_0_9::{
-    LogIdOptionExt, RaftSnapshotBuilder, RaftTypeConfig, Snapshot, SnapshotMeta, StorageIOError,
-};
+use openraft_0_9::{RaftSnapshotBuilder, RaftTypeConfig, Snapshot, SnapshotMeta, StorageIOError};
 
-use super::each_version::{applied, check_installed};
+use super::each_version::{IndexAfter, applied, check_installed};
 use super::{Applied, DiskSnapshotBuilder, DiskSnapshots, StorageResult};
 use crate::owner::announce;
 use crate::snapshots::Files;
@@ -36,16 +34,16 @@ impl<M> DiskSnapshots<M> {
     {
         let files = Files::new(options.snapshot_disk.clone(), dir.into())?;
         let own = machine.get_current_snapshot().await.map_err(Error::of_machine)?;
-        let applied = applied(&mut machine).await?.next_index();
-        let covered = own.as_ref().map_or(0, |own| own.meta.last_log_id.next_index());
+        let applied = applied(&mut machine).await?.index_after();
+        let covered = own.as_ref().map_or(0, |own| own.meta.last_log_id.index_after());
         files.require(covered.max(applied));
 
         if let Some(Snapshot { meta, snapshot }) = load::<C>(&files).await?.or(own)
-            && meta.last_log_id.next_index() > applied
+            && meta.last_log_id.index_after() > applied
         {
             machine.install_snapshot(&meta, snapshot).await.map_err(Error::of_machine)?;
             check_installed(&mut machine, &meta).await?;
-            files.require(meta.last_log_id.next_index());
+            files.require(meta.last_log_id.index_after());
         }
         Ok(Self { machine, files })
     }
@@ -66,7 +64,7 @@ where
     C::SnapshotData: SnapshotBytes,
 {
     let data = files
-        .save(meta.last_log_id.next_index(), &meta, *snapshot)
+        .save(meta.last_log_id.index_after(), &meta, *snapshot)
         .await
         .map_err(|error| StorageIOError::write_snapshot(None, error))?;
     Ok(Snapshot { meta, snapshot: Box::new(data) })
@@ -126,7 +124,7 @@ where
         checked.map_err(StorageIOError::write_state_machine)?;
 
         self.files
-            .save(meta.last_log_id.next_index(), meta, bytes)
+            .save(meta.last_log_id.index_after(), meta, bytes)
             .await
             .map_err(|error| StorageIOError::write_snapshot(None, error))?;
         Ok(())

@@ -12,7 +12,7 @@ use openraft::storage::{EntryResponder, RaftLogStorage, RaftLogStorageExt, RaftS
 use openraft::type_config::alias::{
     EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
 };
-use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, Vote};
+use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, RaftTypeConfig, Vote};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
@@ -66,29 +66,27 @@ impl fmt::Display for Request {
 openraft::declare_raft_types!(Types: D = Request, R = ());
 
 /// A state machine that is only asked whether it is empty.
-struct Empty;
+pub(crate) struct Empty;
 
-impl RaftSnapshotBuilder<Types> for Empty {
+impl<C: RaftTypeConfig> RaftSnapshotBuilder<C> for Empty {
     type SnapshotData = ();
 
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, ()>> {
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<C, ()>> {
         unreachable!()
     }
 }
 
-impl RaftStateMachine<Types> for Empty {
+impl<C: RaftTypeConfig> RaftStateMachine<C> for Empty {
     type SnapshotData = ();
     type SnapshotBuilder = Self;
 
-    async fn applied_state(
-        &mut self,
-    ) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<C>>, StoredMembershipOf<C>)> {
         Ok(Default::default())
     }
 
     async fn apply<S>(&mut self, _: S) -> io::Result<()>
     where
-        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+        S: Stream<Item = io::Result<EntryResponder<C>>> + Unpin + Send,
     {
         unreachable!()
     }
@@ -97,11 +95,11 @@ impl RaftStateMachine<Types> for Empty {
         Self
     }
 
-    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, (): ()) -> io::Result<()> {
+    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<C>, (): ()) -> io::Result<()> {
         unreachable!()
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, ()>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<C, ()>>> {
         Ok(None)
     }
 }
@@ -121,7 +119,7 @@ async fn store(
     options: Options<impl oarlock_openraft::Encoding>,
     request: &Request,
 ) -> TestResult<Option<u64>> {
-    let (mut log, _) = LogStore::create(&options, DIR, Empty).await?;
+    let (mut log, _) = LogStore::<Types>::create(&options, DIR, Empty).await?;
     let is_accepted = log.check_request(request).is_ok();
     log.save_vote(&Vote::new(1, 2)).await?;
     assert_eq!(log.check_request(request).is_ok(), is_accepted);
@@ -144,12 +142,13 @@ async fn a_request_comes_back_unchanged_or_its_check_fails() -> TestResult {
         (document(0), false, false),
         (document(124), true, true),
         (document(125), true, false),
-        (chain(125), true, true), // the longest that a leader on `LogStore::open` accepts
+        (chain(125), true, true), // the longest that a leader in JSON accepts
         (chain(190), true, false),
         (chain(191), false, false),
         (document(189), true, false),
         (document(190), false, false),
     ];
+
     for (number, (request, fits_binary, fits_json)) in cases.into_iter().enumerate() {
         let binary = store(simulated(&SimDisk::new()), &request).await?;
         let json = store(simulated(&SimDisk::new()).encoding::<Json>(), &request).await?;
@@ -169,7 +168,7 @@ async fn a_vector_of_bytes_takes_little_more_than_its_length() -> TestResult {
 async fn store_varying(
     options: Options<impl oarlock_openraft::Encoding>,
 ) -> TestResult<Vec<usize>> {
-    let (mut log, _) = LogStore::create(&options, DIR, Empty).await?;
+    let (mut log, _) = LogStore::<Types>::create(&options, DIR, Empty).await?;
     log.save_vote(&Vote::new(1, 2)).await?;
     let mut accepted = Vec::new();
     for seed in 0..200 {

@@ -1,5 +1,4 @@
 //! The log under openraft's own suites, across restarts and power cuts, and inside a running member.
-#![expect(deprecated, reason = "`open` is released, and suits a test that restarts at any point")]
 
 mod encodings;
 mod moving;
@@ -20,6 +19,8 @@ type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 /// The smallest size, so that about 18 entries fill a segment.
 const SEGMENT_SIZE: u64 = 32 << 10;
 const DIR: &str = "/data/wal";
+/// An index beyond all that the tests purge.
+const FAR: u64 = 1 << 40;
 
 /// The only command: sets a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +45,10 @@ fn options(disk: &SimDisk) -> Options {
 
 fn simulated(disk: &SimDisk) -> oarlock_openraft::Options {
     oarlock_openraft::Options::new().log(options(disk)).simulated(Arc::new(disk.clone()))
+}
+
+fn in_json(disk: &SimDisk) -> oarlock_openraft::Options<oarlock_openraft::Json> {
+    simulated(disk).encoding()
 }
 
 /// A log that the example project `openraft-log` of release 4c74778 wrote with openraft 0.9.26. Member 2 has the

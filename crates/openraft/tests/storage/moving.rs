@@ -4,8 +4,8 @@ use std::io::Read;
 use std::sync::Arc;
 
 use assert_matches::assert_matches;
+use oarlock_openraft::Error;
 use oarlock_openraft::v0_10::{DiskSnapshots, LogStore};
-use oarlock_openraft::{Error, Json};
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Vfs, snapshot};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
@@ -13,7 +13,7 @@ use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf};
 use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, Vote};
 
 use crate::words::{Types, Words};
-use crate::{DIR, TestResult, options, simulated};
+use crate::{DIR, TestResult, in_json, options, simulated};
 
 pub(crate) type Store = LogStore<Types>;
 
@@ -37,9 +37,13 @@ pub(crate) async fn machine_at(last: LogIdOf<Types>) -> TestResult<Words> {
     Ok(machine)
 }
 
+async fn create_in_json(disk: &SimDisk, dir: &str) -> Result<Store, Error> {
+    Ok(Store::create(&in_json(disk), dir, Words::default()).await?.0)
+}
+
 /// A JSON log of the entries 0 to 7, each with `len` bytes, committed up to 5.
 pub(crate) async fn source(len: usize, purged: Option<u64>) -> TestResult<Store> {
-    let mut log = Store::open(options(&SimDisk::new()), DIR).await?;
+    let mut log = create_in_json(&SimDisk::new(), DIR).await?;
     let entry = |index| EntryOf::<Types> {
         log_id: id(index),
         payload: EntryPayload::Normal("x".repeat(len)),
@@ -103,13 +107,13 @@ async fn an_interrupted_import_of_openraft_never_opens_and_can_be_repeated() -> 
             let new = simulated(&disk);
             let is_whole = match Store::open_existing(&new, DIR, machine.clone()).await {
                 Err(Error::ImportUnfinished { .. }) => {
-                    assert!(Store::open(options(&disk), DIR).await.is_err(), "R7");
+                    assert!(create_in_json(&disk, DIR).await.is_err(), "R7");
                     assert!(Store::create(&new, DIR, Words::default()).await.is_err(), "R7");
                     unfinished += 1;
                     false
                 }
                 Err(Error::LogMissing { .. }) => {
-                    Store::open(options(&disk), DIR).await?; // creates an empty log by mistake
+                    create_in_json(&disk, DIR).await?; // creates an empty log by mistake
                     false
                 }
                 opened => opened.map(|_| true)?,
@@ -140,6 +144,7 @@ async fn a_source_that_does_not_fit_the_state_machine_is_refused() -> TestResult
             let disk = SimDisk::new();
             let imported = Store::import(&simulated(&disk), DIR, &mut old, &mut machine).await;
             assert_eq!(imported.is_ok(), disk.list(DIR.as_ref()).is_ok());
+
             if index < purged {
                 assert_matches!(imported, Err(Error::Compacted { .. }));
             } else if index > 7 || term > 1 {
@@ -156,14 +161,13 @@ async fn a_source_that_does_not_fit_the_state_machine_is_refused() -> TestResult
 #[tokio::test]
 async fn a_log_with_only_a_vote_refuses_the_wrong_encoding() -> TestResult {
     let (disk, vote) = (SimDisk::new(), Vote::new(1, 1));
-    Store::open(options(&disk), "/json").await?.save_vote(&vote).await?;
+    create_in_json(&disk, "/json").await?.save_vote(&vote).await?;
     Store::create(&simulated(&disk), DIR, Words::default()).await?.0.save_vote(&vote).await?;
     let as_binary = Store::open_existing(&simulated(&disk), "/json", Words::default()).await;
     assert_matches!(as_binary.err(), Some(Error::WrongEncoding { stored, .. }) if stored == "JSON");
-    let as_json = Store::open(options(&disk), DIR).await;
-    assert_matches!(as_json, Err(Error::WrongEncoding { stored, .. }) if stored == "MessagePack");
-    let json = simulated(&disk).encoding::<Json>();
-    let (mut log, _) = Store::open_existing(&json, "/json", Words::default()).await?;
+    let as_json = Store::open_existing(&in_json(&disk), DIR, Words::default()).await;
+    assert_matches!(as_json.err(), Some(Error::WrongEncoding { stored, .. }) if stored == "MessagePack");
+    let (mut log, _) = Store::open_existing(&in_json(&disk), "/json", Words::default()).await?;
     assert_eq!(log.read_vote().await?, Some(vote));
     Ok(())
 }
@@ -181,6 +185,7 @@ async fn the_newest_snapshot_survives_a_power_cut_and_a_late_build() -> TestResu
     let mut builder = machine.get_snapshot_builder().await;
     builder.build_snapshot().await?;
     assert_eq!(restored().await?, Some(id(3)), "R9");
+
     install(&mut machine, id(9)).await?;
     builder.build_snapshot().await?;
     let later = SnapshotMetaOf::<Types> { last_log_id: Some(id(12)), ..Default::default() };
@@ -228,7 +233,7 @@ async fn format_version_2_is_written_and_read() -> TestResult {
 
 #[tokio::test]
 async fn an_empty_source_of_openraft_is_refused() -> TestResult {
-    let mut old = Store::open(options(&SimDisk::new()), DIR).await?;
+    let mut old = create_in_json(&SimDisk::new(), DIR).await?;
     let new = simulated(&SimDisk::new());
     let refusal = Store::import(&new, DIR, &mut old, &mut Words::default()).await.expect_err("R7");
     assert!(refusal.to_string().contains("call create"), "{refusal}");

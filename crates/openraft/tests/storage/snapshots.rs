@@ -85,6 +85,29 @@ async fn the_snapshots_of_another_log_are_refused() -> TestResult {
 }
 
 #[tokio::test]
+async fn a_deleted_directory_comes_back_with_its_owner_and_its_lock() -> TestResult {
+    let top = tempfile::tempdir()?;
+    let [log, other_log, snapshots] =
+        ["data/log", "other", "data/snap"].map(|it| top.path().join(it));
+    let options = Options::new();
+    let wrap = || DiskSnapshots::open(&options, &snapshots, Words::default());
+    let (store, mut machine) = Store::create(&options, &log, wrap().await?).await?;
+    install(&mut machine, id(3)).await?;
+    let owner = std::fs::read(snapshots.join(".owner"))?;
+
+    std::fs::remove_dir_all(&snapshots)?;
+    install(&mut machine, id(4)).await?;
+    assert_eq!(std::fs::read(snapshots.join(".owner")).ok(), Some(owner), "W22");
+    assert!(install(&mut wrap().await?, id(5)).await.is_err(), "R10: it is locked");
+    assert!(Store::create(&options, &other_log, wrap().await?).await.is_err(), "R10");
+
+    std::fs::rename(top.path().join("data"), top.path().join("moved"))?;
+    assert!(install(&mut machine, id(6)).await.is_err() && !snapshots.exists(), "W22");
+    drop(store);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_copy_of_the_log_gets_the_snapshots_only_when_the_log_is_closed() -> TestResult {
     let disk = two_groups().await?;
     copy(&disk, "/a", "/copy")?;
@@ -135,6 +158,7 @@ async fn a_directory_without_an_owner_is_adopted_through_any_crash() -> TestResu
             disk.remove(OWNER.as_ref())?;
             disk.sync_dir(SNAPSHOTS.as_ref())?;
         }
+
         disk.record();
         restart(&disk, "/a", SNAPSHOTS).await?;
         for point in disk.crash_points() {
@@ -184,22 +208,25 @@ async fn a_damaged_snapshot_is_built_again_if_the_state_is_whole() -> TestResult
     let disk = two_groups().await?;
     let (_log, mut machine) = restart(&disk, "/a", SNAPSHOTS).await?;
     let whole = disk.contents(FILE).ok_or("no file")?;
+
     for at in 0..whole.len() {
         disk.tamper(FILE, |bytes| if at % 3 == 0 { bytes.truncate(at) } else { bytes[at] ^= 1 });
         let refusal = wrap(&disk, SNAPSHOTS).await.err().ok_or("R9: the state is lost")?;
         assert!(refusal.to_string().contains("move it aside"), "byte {at}: {refusal}");
-        DiskSnapshots::open(&simulated(&disk), SNAPSHOTS, machine.clone()).await?;
+        DiskSnapshots::open(&simulated(&disk), SNAPSHOTS, (*machine).clone()).await?;
         assert_eq!(
             machine.get_current_snapshot().await?.ok_or("R9")?.meta.last_log_id,
             Some(id(3))
         );
         assert_eq!(disk.contents(FILE).as_ref(), Some(&whole), "R9: byte {at}");
     }
+
     disk.remove(FILE.as_ref())?;
     assert_matches!(
         restart(&disk.fork(), "/a", SNAPSHOTS).await.err(),
         Some(Error::Compacted { .. })
     );
+
     machine.get_current_snapshot().await?;
     assert_eq!(disk.contents(FILE), Some(whole), "R9");
     Ok(())
@@ -223,7 +250,7 @@ async fn purge(log: &mut Store, index: u64) -> TestResult<Option<u64>> {
 async fn a_purge_that_no_saved_snapshot_covers_is_skipped() -> TestResult {
     let disk = SimDisk::new();
     let (mut log, mut machine) = with_entries(&disk).await?;
-    let mut bare: Words = machine.clone();
+    let mut bare: Words = (*machine).clone();
     install(&mut bare, id(7)).await?;
     assert_eq!((purge(&mut log, 0).await?, purge(&mut log, 7).await?), (None, None), "R9");
     install(&mut machine, id(3)).await?;
@@ -240,12 +267,50 @@ async fn a_purge_that_no_saved_snapshot_covers_is_skipped() -> TestResult {
     Ok(())
 }
 
+/// openraft's examples give `machine.clone()` to `Raft::new`.
 #[tokio::test]
-async fn a_purge_of_a_log_id_that_the_log_lacks_goes_on() -> TestResult {
+async fn a_clone_of_the_wrapper_saves_its_snapshots_for_the_same_log() -> TestResult {
+    let disk = SimDisk::new();
+    let (mut log, machine) = with_entries(&disk).await?;
+    let mut clone = machine.clone();
+    install(&mut clone, id(3)).await?;
+    assert_eq!(purge(&mut log, 3).await?, Some(3), "R9");
+
+    let (_, mut restored) = restart(&disk.after(Unsynced::Lost), "/a", SNAPSHOTS).await?;
+    assert_eq!(restored.applied_state().await?.0, Some(id(3)), "R9");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_purge_of_a_log_id_that_the_log_lacks_needs_a_saved_snapshot() -> TestResult {
     for last in [id(8), openraft::testing::log_id::<Types>(2, 2, 7)] {
-        let (mut log, _machine) = with_entries(&SimDisk::new()).await?;
+        let disk = SimDisk::new();
+        let (mut log, machine) = with_entries(&disk).await?;
+        install(&mut (*machine).clone(), last).await?;
+        let refusal = log.purge(last).await.expect_err("R9").to_string();
+        assert!(refusal.contains("give Raft::new the DiskSnapshots"), "{refusal}");
+
+        let (mut log, mut machine) = restart(&disk.kill(), "/a", SNAPSHOTS).await?;
+        assert_eq!(log.try_get_log_entries(..).await?.len(), 8);
+        install(&mut machine, last).await?;
         log.purge(last).await?;
         assert_eq!(log.get_log_state().await?.last_purged_log_id, Some(last));
+    }
+    Ok(())
+}
+
+/// openraft purges such a log at its start, before it asks for a snapshot.
+#[tokio::test]
+async fn a_log_that_ends_before_the_state_it_was_opened_with_is_purged() -> TestResult {
+    for is_loaded_late in [false, true] {
+        let disk = SimDisk::new();
+        with_entries(&disk).await?.0.close().await?;
+        let first = if is_loaded_late { Words::default() } else { machine_at(id(20)).await? };
+        let mut machine = DiskSnapshots::open(&simulated(&disk), SNAPSHOTS, first).await?;
+        *machine = machine_at(id(20)).await?;
+
+        let (mut log, _machine) = Store::open_existing(&simulated(&disk), "/a", machine).await?;
+        assert_eq!(purge(&mut log, 20).await?, Some(20));
     }
     Ok(())
 }
@@ -260,6 +325,7 @@ async fn a_repair_takes_only_a_mark_that_holds_the_log_id() -> TestResult {
         let at = bytes.windows(40).position(|it| it == [b'x'; 40]).expect("entry 0");
         bytes[at] ^= 1;
     });
+
     let plan =
         |index, conf| options(&disk).plan_repair_with("/a", &[SnapshotMark::new(index, 1, conf)]);
     let (unchecked, right) =
@@ -285,6 +351,7 @@ async fn the_advice_after_an_interrupted_change_of_the_encoding_works() -> TestR
     let (disk, mut refusals) = (two_groups().await?, 0);
     disk.record();
     import(&disk).await?;
+
     for point in disk.crash_points() {
         let disk = point.disk.kill();
         if open(&disk).await.is_err()

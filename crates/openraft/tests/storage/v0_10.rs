@@ -15,7 +15,7 @@ use openraft::type_config::alias::{
 use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError, Vote};
 use parking_lot::Mutex;
 
-use crate::{DIR, Put, TestResult, disk_of_the_example, options, put, simulated};
+use crate::{DIR, FAR, Put, TestResult, disk_of_the_example, in_json, put, simulated};
 
 openraft::declare_raft_types!(Types: D = Put, R = ());
 
@@ -108,10 +108,17 @@ fn entry(term: u64, index: u64) -> EntryOf<Types> {
     EntryOf::<Types> { log_id, payload: EntryPayload::Normal(put(index)) }
 }
 
+/// Opens the log for a state machine that lacks no purged entry.
+async fn open(disk: &SimDisk) -> TestResult<LogStore<Types>> {
+    let mut machine = Machine::default();
+    machine.state.last_log_id = Some(entry(0, FAR).log_id);
+    Ok(LogStore::open_existing(&in_json(disk), DIR, machine).await?.0)
+}
+
 #[tokio::test]
 async fn the_log_of_the_example_opens_and_each_call_survives_a_power_cut() -> TestResult {
     let disk = disk_of_the_example()?;
-    let mut log = LogStore::<Types>::open(options(&disk), DIR).await?;
+    let mut log = open(&disk).await?;
     assert_eq!(log.read_vote().await?, Some(Vote::new_committed(2, 2)));
     assert_eq!(log.read_committed().await?, Some(entry(1, 3).log_id));
     let read = log.try_get_log_entries(..).await?;
@@ -120,7 +127,7 @@ async fn the_log_of_the_example_opens_and_each_call_survives_a_power_cut() -> Te
     assert_eq!(read.len(), 3);
 
     let ends = async || {
-        let mut log = LogStore::<Types>::open(options(&disk.after(Unsynced::Lost)), DIR).await?;
+        let mut log = open(&disk.after(Unsynced::Lost)).await?;
         let state = log.get_log_state().await?;
         TestResult::Ok(
             [state.last_purged_log_id, state.last_log_id].map(|id| id.map(|id| id.index)),
@@ -137,6 +144,7 @@ async fn the_log_of_the_example_opens_and_each_call_survives_a_power_cut() -> Te
 
 mod floats {
     use super::*;
+    use crate::encodings::Empty;
 
     #[derive(Debug, serde::Serialize, serde::Deserialize)]
     pub(crate) struct Float(f64);
@@ -156,7 +164,8 @@ mod floats {
             payload: EntryPayload::Normal(Float(float)),
         };
         let float = |index: u64| 1e-9 / (index + 3) as f64;
-        let mut log = LogStore::<Types>::open(options(&SimDisk::new()), DIR).await?;
+        let options = in_json(&SimDisk::new());
+        let (mut log, _) = LogStore::<Types>::create(&options, DIR, Empty).await?;
         log.blocking_append((0..50).map(|index| entry(index, float(index))).collect::<Vec<_>>())
             .await?;
         assert!(log.blocking_append([entry(50, f64::NAN)]).await.is_err());

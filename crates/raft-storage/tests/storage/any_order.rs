@@ -6,7 +6,9 @@ use oarlock_wal::testing::{SimDisk, Unsynced};
 use raft::Storage;
 use raft::eraftpb::{Entry, EntryType};
 
-use crate::{all_entries, entry, hard_state, open, snapshot, voters};
+use crate::{
+    all_entries, bootstrap, entry, hard_state, open, open_or_create, snapshot, start, voters,
+};
 
 /// A state machine in memory, whose state is one byte for each entry. All entries are committed, and of term 1.
 struct Program {
@@ -61,7 +63,13 @@ impl Program {
             }
             11 => storage.apply_snapshot(&snapshot(index.min(commit), 2, voters(&[1])))?,
             12 => storage.set_conf_state(index, &voters(&[1]))?,
-            13 => storage.initialize(voters(&[2]))?,
+            13 => {
+                storage.close()?;
+                let opened = open_or_create(disk, 1)?;
+                opened.initialize(voters(&[2]))?;
+                opened.set_conf_state(index.min(1), &voters(&[1]))?;
+                self.storage = start(opened, 0)?.0;
+            }
             14 => storage.close()?,
             _ => drop(open(disk, index)?),
         }
@@ -81,8 +89,7 @@ impl Program {
 
 fn try_seed(seed: u64) -> Result<(), String> {
     let (mut rng, mut disk) = (fastrand::Rng::with_seed(seed), SimDisk::new());
-    let (storage, ..) = open(&disk, 0).expect("creates");
-    storage.initialize(voters(&[1])).expect("writes");
+    let storage = bootstrap(&disk, &[1]);
     let mut program = Program { storage, seed: Vec::new(), last: 1 };
     for step in 0..30 {
         let (before, dice) = (program.observe(&disk), rng.u8(..18));

@@ -7,7 +7,7 @@ use oarlock_wal::testing::SimDisk;
 use raft::Storage;
 use raft::eraftpb::{ConfState, EntryType};
 
-use crate::{all_entries, entry, hard_state, open, voters};
+use crate::{all_entries, bootstrap, entry, hard_state, open, voters};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/v1.txt");
 
@@ -30,8 +30,7 @@ fn format_version_1_is_written_and_read() {
     (joint.voters_outgoing, joint.learners_next, joint.auto_leave) = (vec![1, 4], vec![4], true);
 
     let disk = SimDisk::new();
-    let (storage, ..) = open(&disk, 0).expect("creates");
-    storage.initialize(voters(&[1])).expect("writes");
+    let storage = bootstrap(&disk, &[1]);
     storage.save(&entries, Some(&hard_state(1, 0, 4))).expect("writes");
     storage.create_snapshot(2, b"state").expect("writes");
     storage

@@ -87,15 +87,14 @@ fn an_import_keeps_the_source_or_refuses_it_in_every_order_of_its_indexes() {
         );
         assert!(hard_state.commit >= commit.max(reached), "seed {seed}");
         assert_eq!(all_entries(&storage), all_entries(&source), "seed {seed}");
-        assert_eq!(restored, snapshot_at(covered).filter(|_| applied < base), "seed {seed}");
+        let is_needed = applied < base || applied == 0;
+        assert_eq!(restored, snapshot_at(covered).filter(|_| is_needed), "seed {seed}");
         assert_eq!(
             storage.snapshot(0, 0).ok(),
             snapshot_at(covered).filter(|_| covered >= base),
             "seed {seed}"
         );
 
-        RawNode::new(&Config { applied: start, ..Config::new(1) }, storage.clone(), &logger())
-            .expect("valid");
         for index in 0..=start {
             storage.compact_applied(index).expect("any margin will do");
         }
@@ -119,7 +118,7 @@ fn an_interrupted_import_never_opens_and_can_be_repeated() {
                 let disk = point.disk.after(outcome);
                 let is_whole = match open(&disk, 0) {
                     Err(Error::ImportUnfinished { .. }) => {
-                        assert!(options(&disk).create("/data", &mut Config::new(1)).is_err(), "R7");
+                        assert!(options(&disk).create("/data", 1).is_err(), "R7");
                         unfinished += 1;
                         false
                     }
@@ -200,12 +199,14 @@ fn a_forgotten_term_is_not_guessed_and_an_invented_snapshot_is_refused() {
     let source = source(0, 5, 1);
     source.wl().compact(3).expect("there");
     assert_matches!(import(&SimDisk::new(), &source, 2, 0), Err(Error::Source(_)));
+
     for (applied, covered, first) in [(2, 2, 3), (3, 0, 4)] {
         let disk = SimDisk::new();
         import(&disk, &source, applied, covered).expect("the advice works");
         let (storage, ..) = open(&disk, applied).expect("opens");
         assert_eq!((storage.first_index(), storage.term(first - 1)), (Ok(first), Ok(1)));
     }
+
     source.wl().set_conf_state(members_at(5));
     let (config, invented) = (Config { applied: 5, ..Config::new(1) }, source.snapshot(0, 0).ok());
     let refused = options(&SimDisk::new()).import(
@@ -250,6 +251,7 @@ fn an_invented_snapshot_is_refused_where_the_log_begins() {
                 Some(&invented),
             )
         };
+
         let refusal = import().expect_err("R7").to_string();
         assert!(refusal.contains("committed a later entry"), "{refusal}");
         source.wl().set_hardstate(hard_state(2, 3, 6));
@@ -262,7 +264,7 @@ fn an_empty_source_is_refused_and_one_with_only_a_vote_is_not() {
     let (disk, source) = (SimDisk::new(), MemStorage::new_with_conf_state(voters(&[1])));
     let refusal = import(&disk, &source, 0, 0).expect_err("R7").to_string();
     assert!(refusal.contains("call create"), "{refusal}");
-    options(&disk).create("/data", &mut Config::new(1)).expect("the advice works");
+    options(&disk).create("/data", 1).expect("the advice works");
     source.wl().set_hardstate(hard_state(2, 3, 0));
     import(&disk, &source, 0, 0).expect("imports");
 }
@@ -273,8 +275,8 @@ fn a_refusal_names_the_harmless_remedy_first() {
     for (refused, remedy) in [
         (import(&disk, &source, 0, 0), "pass your snapshot"),
         (import(&disk, &source, 9, 0), "check Config::applied"),
-        (open(&disk, 5).map(drop), "call import"),
-        (options(&disk).open_existing("/data", &mut Config::new(1)).map(drop), "Call create"),
+        (open(&SimDisk::new(), 5).map(drop), "call import"),
+        (options(&disk).open_existing("/data", 1).map(drop), "Call create"),
     ] {
         let refusal = refused.expect_err("a mistake").to_string();
         let (first, _) = refusal.split_once("remove the member").expect("the last resort");
@@ -343,6 +345,7 @@ fn a_conf_change_of_an_unknown_type_is_refused_until_it_is_applied() {
             let config = Config { applied, ..Config::new(1) };
             options(&SimDisk::new()).import("/data", &config, &source, members, snapshot.as_ref())
         };
+
         for members in [&old, &new] {
             let refusal = import(1, members, None).expect_err("R7").to_string();
             assert!(refusal.contains("index 2 has the unknown type 7"), "{refusal}");

@@ -1,5 +1,4 @@
 //! The storage beside `MemStorage`, under a user's loop, and after a user's mistakes.
-#![expect(deprecated, reason = "`open` is released, and suits a test that restarts at any point")]
 
 mod any_order;
 mod golden;
@@ -9,10 +8,11 @@ mod mistakes;
 mod model;
 mod repair;
 mod reports;
+mod start;
 
 use std::sync::Arc;
 
-use oarlock_raft_storage::{DiskStorage, Error, Options, wal};
+use oarlock_raft_storage::{DiskStorage, Error, Opened, Options, wal};
 use oarlock_wal::testing::SimDisk;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{Config, GetEntriesContext, Storage};
@@ -24,11 +24,30 @@ fn options(disk: &SimDisk) -> Options {
         .simulated(Arc::new(disk.clone()))
 }
 
-/// Opens the storage of member 1. Returns also the applied index that it starts at.
+/// For tests that restart at any point. A program must not take a lost log for a new one.
+fn open_or_create(disk: &SimDisk, id: u64) -> Result<Opened, Error> {
+    if wal::Options::new().vfs(Arc::new(disk.clone())).exists("/data/wal")? {
+        options(disk).open_existing("/data", id)
+    } else {
+        options(disk).create("/data", id)
+    }
+}
+
+/// Starts member 1. Returns its storage, the snapshot to restore, and the applied index of its node.
+fn start(opened: Opened, applied: u64) -> Result<(DiskStorage, Option<Snapshot>, u64), Error> {
+    let (node, snapshot) = opened.start(&Config { applied, ..Config::new(1) }, &logger())?;
+    Ok((node.store().clone(), snapshot, node.raft.raft_log.applied))
+}
+
 fn open(disk: &SimDisk, applied: u64) -> Result<(DiskStorage, Option<Snapshot>, u64), Error> {
-    let mut config = Config { applied, ..Config::new(1) };
-    let (storage, snapshot) = options(disk).open("/data", &mut config)?;
-    Ok((storage, snapshot, config.applied))
+    start(open_or_create(disk, 1)?, applied)
+}
+
+/// The storage of member 1, as one of the first members `ids`.
+fn bootstrap(disk: &SimDisk, ids: &[u64]) -> DiskStorage {
+    let opened = open_or_create(disk, 1).expect("opens");
+    opened.initialize(voters(ids)).expect("writes");
+    start(opened, 0).expect("starts").0
 }
 
 fn logger() -> slog::Logger {

@@ -7,7 +7,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message};
 use raft::{Config, RawNode, StateRole};
 
-use crate::{logger, options, voters};
+use crate::{logger, open_or_create, voters};
 
 pub(crate) struct Member {
     pub(crate) raw: RawNode<DiskStorage>,
@@ -21,12 +21,12 @@ pub(crate) struct Member {
 
 impl Member {
     /// `founders` is empty for a member that is added later.
-    pub(crate) fn open(disk: SimDisk, founders: &[u64], mut config: Config) -> Result<Self, Error> {
-        let (storage, _) = options(&disk).open("/data", &mut config)?;
+    pub(crate) fn open(disk: SimDisk, founders: &[u64], config: Config) -> Result<Self, Error> {
+        let opened = open_or_create(&disk, config.id)?;
         if !founders.is_empty() {
-            storage.initialize(voters(founders))?;
+            opened.initialize(voters(founders))?;
         }
-        let raw = RawNode::new(&config, storage, &logger()).expect("raft-rs accepts the state");
+        let (raw, _) = opened.start(&config, &logger())?;
         Ok(Self { raw, disk, commands: Vec::new(), received: None, makes_snapshots: true })
     }
 

@@ -10,13 +10,15 @@ use oarlock_wal::testing::{Op, SimDisk};
 use raft::eraftpb::EntryType::{EntryConfChange, EntryNormal};
 use raft::{Config, RawNode, Storage};
 
-use crate::{entry, hard_state, logger, open, options, snapshot, voters};
+use crate::{
+    all_entries, bootstrap, entry, hard_state, logger, open, open_or_create, options, snapshot,
+    start, voters,
+};
 
 /// A founder with the entries 2 to 5, of which 3 is a conf change.
 fn founder() -> (SimDisk, DiskStorage) {
     let disk = SimDisk::new();
-    let (storage, ..) = open(&disk, 0).expect("creates");
-    storage.initialize(voters(&[1])).expect("writes");
+    let storage = bootstrap(&disk, &[1]);
     let entries = [2, 3, 4, 5]
         .map(|index| entry(index, 1, if index == 3 { EntryConfChange } else { EntryNormal }, 9));
     storage.append(&entries).expect("writes");
@@ -37,6 +39,7 @@ fn a_conf_state_that_was_not_stored_is_an_error_and_can_be_made_up_for() {
         storage.set_conf_state(1, &voters(&[1, 2])),
         Err(Error::NoConfChange { index: 1 })
     );
+
     drop(storage);
     let refusal = open(&disk, 5).expect_err("R3").to_string();
     assert!(refusal.contains("Config::applied = 2"), "{refusal}");
@@ -49,14 +52,22 @@ fn a_conf_state_that_was_not_stored_is_an_error_and_can_be_made_up_for() {
 
 #[test]
 fn a_joiner_that_never_learned_the_first_members_is_not_a_cluster_of_its_own() {
-    let (storage, ..) = open(&SimDisk::new(), 0).expect("creates");
+    let disk = SimDisk::new();
+    let (storage, ..) = open(&disk, 0).expect("creates");
     storage
         .append(&[entry(1, 1, EntryNormal, 0), entry(2, 1, EntryConfChange, 9)])
         .expect("writes");
     storage.compact_applied(1).expect("no conf change is lost");
     let refused = storage.set_conf_state(2, &voters(&[1]));
     assert!(matches!(refused, Err(Error::NoInitialConfState { index: 2 })), "R3: {refused:?}");
-    storage.set_conf_state(0, &voters(&[7, 8])).expect("the advice works");
+    let late = storage.set_conf_state(0, &voters(&[7, 8]));
+    assert_matches!(late, Err(Error::NoConfChange { .. }), "R3: the node would not learn of them");
+    drop(storage);
+
+    let opened = open_or_create(&disk, 1).expect("opens");
+    opened.set_conf_state(0, &voters(&[7, 8])).expect("the advice works");
+    let (storage, ..) = start(opened, 1).expect("starts");
+    assert_eq!(storage.initial_state().expect("known").conf_state, voters(&[7, 8]));
     storage.set_conf_state(2, &voters(&[1, 7, 8])).expect("writes");
     storage.set_conf_state(0, &voters(&[7, 8])).expect("as at every start");
     assert_eq!(storage.initial_state().expect("known").conf_state, voters(&[1, 7, 8]));
@@ -93,7 +104,7 @@ fn a_directory_of_another_member_or_program_or_without_its_log_is_refused() {
     let (disk, storage) = founder();
     storage.create_snapshot(2, b"two").expect("writes");
     storage.close().expect("closes");
-    let other = options(&disk).open("/data", &mut Config::new(2));
+    let other = options(&disk).open_existing("/data", 2);
     assert_matches!(other, Err(Error::OtherMember { owner: 1, given: 2 }));
 
     let log = Path::new("/data/wal");
@@ -102,7 +113,6 @@ fn a_directory_of_another_member_or_program_or_without_its_log_is_refused() {
         .iter()
         .for_each(|name| disk.remove(&log.join(name)).expect("removes"));
     assert_matches!(open(&disk, 0), Err(Error::LogMissing { .. }));
-    assert_matches!(open(&SimDisk::new(), 1), Err(Error::LogMissing { .. }));
 
     drop(
         wal::Options::new()
@@ -116,14 +126,14 @@ fn a_directory_of_another_member_or_program_or_without_its_log_is_refused() {
 
 #[test]
 fn the_parts_of_a_ready_in_a_wrong_order_are_refused() {
-    let (storage, _, applied) = open(&SimDisk::new(), 0).expect("creates");
+    let (storage, ..) = open(&SimDisk::new(), 0).expect("creates");
     assert_matches!(
         storage.save(&[], Some(&hard_state(1, 0, 1))),
         Err(Error::BeyondLog { index: 1, last: 0 })
     );
-    storage.initialize(voters(&[1])).expect("writes");
-    let mut raw = RawNode::new(&Config { applied, ..Config::new(1) }, storage.clone(), &logger())
-        .expect("valid");
+
+    let storage = bootstrap(&SimDisk::new(), &[1]);
+    let mut raw = RawNode::new(&Config::new(1), storage.clone(), &logger()).expect("valid");
     raw.campaign().expect("a voter");
     let ready = raw.ready();
     storage.persist(&ready).expect("writes");
@@ -164,8 +174,7 @@ fn a_first_snapshot_that_is_applied_at_every_start_removes_no_entry() {
     let (storage, ..) = open(&disk.fork(), 0).expect("opens");
     let refusal = storage.apply_snapshot(&first).expect_err("it would empty the log").to_string();
     assert!(refusal.contains("call initialize"), "{refusal}");
-    storage.initialize(voters(&[1])).expect("the advice works");
-    assert_eq!(storage.last_index().ok(), Some(2));
+    assert_eq!(bootstrap(&disk.fork(), &[1]).last_index().ok(), Some(2), "the advice works");
 }
 
 #[test]
@@ -187,6 +196,7 @@ fn a_hard_state_that_comes_before_its_entries_commits_none_that_they_replace() {
         let state = storage.initial_state().expect("known").hard_state;
         (state.term, state.commit)
     };
+
     for last in [5, 6] {
         let (disk, storage) = founder();
         storage.set_hardstate(&hard_state(2, 0, last)).expect("writes");
@@ -196,6 +206,7 @@ fn a_hard_state_that_comes_before_its_entries_commits_none_that_they_replace() {
             .expect("writes");
         assert_eq!(commit(&disk), (2, last));
     }
+
     let (disk, storage) = founder();
     storage.set_hardstate(&hard_state(2, 0, 5)).expect("writes");
     drop(storage);
@@ -232,22 +243,14 @@ fn a_repeated_ready_with_a_snapshot_takes_no_vote_back() {
 
 #[test]
 fn a_restart_creates_no_log_and_a_first_start_takes_no_used_one() {
-    let (disk, mut config) = (SimDisk::new(), Config::new(1));
+    let disk = SimDisk::new();
     let options = options(&disk);
-    assert!(
-        matches!(options.open_existing("/data", &mut config), Err(Error::LogMissing { .. })),
-        "R6"
-    );
+    assert!(matches!(options.open_existing("/data", 1), Err(Error::LogMissing { .. })), "R6");
     assert!(disk.list("/data".as_ref()).is_err(), "R6");
-    options.create("/data", &mut config).expect("creates");
-    options
-        .create("/data", &mut config)
-        .expect("still empty")
-        .0
-        .initialize(voters(&[1]))
-        .expect("writes");
-    assert_matches!(options.create("/data", &mut config), Err(Error::LogExists { .. }));
-    options.open_existing("/data", &mut config).expect("the advice works");
+    options.create("/data", 1).expect("creates");
+    options.create("/data", 1).expect("still empty").initialize(voters(&[1])).expect("writes");
+    assert_matches!(options.create("/data", 1), Err(Error::LogExists { .. }));
+    options.open_existing("/data", 1).expect("the advice works");
 }
 
 #[test]
@@ -322,10 +325,33 @@ fn a_repeated_append_beside_a_new_term_removes_no_entry() {
 }
 
 #[test]
+fn an_entry_is_not_replaced_by_another_of_the_same_term() {
+    let (_disk, storage) = founder();
+    let before = all_entries(&storage);
+    let refused = storage.append(&[entry(4, 1, EntryNormal, 10)]);
+    assert_matches!(refused, Err(Error::Occupied { index: 4 }), "R5");
+    assert_eq!(all_entries(&storage), before);
+
+    storage.append(&[entry(4, 2, EntryNormal, 10)]).expect("a later leader may replace it");
+    assert_eq!(storage.last_index(), Ok(4));
+}
+
+#[test]
+fn a_call_of_an_earlier_term_that_is_repeated_removes_no_entry() {
+    let (_disk, storage) = founder();
+    let first = || storage.save(&[entry(6, 2, EntryNormal, 1)], Some(&hard_state(2, 0, 1)));
+    first().expect("writes");
+    let later = [6, 7].map(|index| entry(index, 3, EntryNormal, 1));
+    storage.save(&later, Some(&hard_state(3, 0, 1))).expect("writes");
+
+    assert_matches!(first(), Err(Error::Stale { term: 2, stored: 3 }), "R5");
+    assert_eq!(storage.last_index(), Ok(7));
+}
+
+#[test]
 fn a_survivor_goes_on_alone_only_with_a_snapshot_of_its_whole_log() {
     let disk = SimDisk::new();
-    let (storage, ..) = open(&disk, 0).expect("creates");
-    storage.initialize(voters(&[1, 2, 3])).expect("writes");
+    let storage = bootstrap(&disk, &[1, 2, 3]);
     let entries = [2, 3].map(|index| entry(index, 1, EntryNormal, 1));
     storage.save(&entries, Some(&hard_state(1, 0, 2))).expect("writes");
     let refusal = storage.apply_snapshot(&snapshot(2, 1, voters(&[1])));

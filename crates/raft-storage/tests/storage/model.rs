@@ -6,9 +6,9 @@ use oarlock_raft_storage::{DiskStorage, Error};
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::storage::MemStorage;
-use raft::{Config, GetEntriesContext, RawNode, Storage};
+use raft::{GetEntriesContext, Storage};
 
-use crate::{all_entries, entry, hard_state, logger, open, snapshot, voters};
+use crate::{all_entries, entry, hard_state, open, open_or_create, snapshot, start, voters};
 
 #[derive(Clone, Debug)]
 enum Op {
@@ -221,8 +221,9 @@ fn compare_reads(storage: &DiskStorage, model: &Model, rng: &mut fastrand::Rng, 
 fn try_seed(seed: u64) -> u32 {
     let (mut rng, mut disk, mut model) =
         (fastrand::Rng::with_seed(seed), SimDisk::new(), Model::default());
-    let (mut storage, _, mut applied) = open(&disk, 0).expect("creates");
-    storage.set_conf_state(0, &voters(&[1, 2])).expect("writes");
+    let opened = open_or_create(&disk, 1).expect("creates");
+    opened.set_conf_state(0, &voters(&[1, 2])).expect("writes");
+    let (mut storage, _, mut applied) = start(opened, 0).expect("starts");
     model.confs.insert(0, voters(&[1, 2]));
 
     // The applied index that a state machine with a database has on disk.
@@ -275,7 +276,8 @@ fn try_seed(seed: u64) -> u32 {
             .unwrap_or_else(|| panic!("R1: {place}"));
 
         // A `ConfState` whose call failed may be stored all the same. The state machine applies its entry again.
-        assert_eq!(restored, model.snapshot.clone().filter(|_| given < model.base.0), "{place}");
+        let is_needed = given < model.base.0 || (given == 0 && applied > 0);
+        assert_eq!(restored, model.snapshot.clone().filter(|_| is_needed), "{place}");
         let state = storage.initial_state().expect("known");
         assert_eq!(state.conf_state, model.conf_at(applied), "R2: {place}");
         let lowest_commit =
@@ -285,9 +287,6 @@ fn try_seed(seed: u64) -> u32 {
             "R2: {place}: {state:?}"
         );
         assert!(model.changes_after(state.hard_state.commit).len() <= 1, "R2: {place}: {state:?}");
-
-        RawNode::new(&Config { applied, ..Config::new(1) }, storage.clone(), &logger())
-            .expect("R2");
 
         model.memory.wl().set_hardstate(state.hard_state);
         // What is applied again has the same result.

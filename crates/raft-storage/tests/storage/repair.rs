@@ -7,7 +7,7 @@ use oarlock_wal::testing::SimDisk;
 use raft::Storage;
 use raft::eraftpb::EntryType;
 
-use crate::{all_entries, entry, hard_state, open, voters};
+use crate::{all_entries, bootstrap, entry, hard_state, open, voters};
 
 const SNAPSHOT: u64 = 20;
 const CHANGE: u64 = 25;
@@ -21,8 +21,7 @@ fn a_repair_keeps_the_snapshot_however_far_the_log_was_compacted() {
     entries[CHANGE as usize - 2].set_entry_type(EntryType::EntryConfChange);
     for compacted in [1, 10, SNAPSHOT] {
         let disk = SimDisk::new();
-        let (storage, ..) = open(&disk, 0).expect("new");
-        storage.initialize(voters(&[1, 2, 3])).expect("empty");
+        let storage = bootstrap(&disk, &[1, 2, 3]);
         for batch in entries.chunks(4) {
             storage.save(batch, Some(&hard_state(2, 3, batch[0].index))).expect("no fault");
         }
@@ -64,8 +63,7 @@ fn a_snapshot_whose_record_is_damaged_costs_no_earlier_entry() {
     let entries =
         Vec::from_iter((2..=LAST).map(|index| entry(index, 2, EntryType::EntryNormal, PAYLOAD)));
     let disk = SimDisk::new();
-    let (storage, ..) = open(&disk, 0).expect("new");
-    storage.initialize(voters(&[1])).expect("empty");
+    let storage = bootstrap(&disk, &[1]);
     storage.save(&entries, Some(&hard_state(2, 1, LAST))).expect("no fault");
     storage.create_snapshot(SNAPSHOT, b"state").expect("applied");
     drop(storage);

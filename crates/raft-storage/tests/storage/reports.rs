@@ -6,10 +6,10 @@ use std::sync::Mutex;
 use assert_matches::assert_matches;
 use oarlock_wal::testing::Unsynced;
 use raft::eraftpb::EntryType;
-use raft::{Config, StateRole};
+use raft::{Config, StateRole, Storage};
 
 use crate::member::{Member, talk};
-use crate::{entry, hard_state, snapshot, voters};
+use crate::{all_entries, entry, hard_state, snapshot, voters};
 
 /// Three members, of which the first `founders` are initialized and the first leads.
 fn three(founders: &[u64]) -> [Member; 3] {
@@ -27,11 +27,13 @@ fn a_restarted_founder_of_a_grown_cluster_needs_a_majority() {
         all[0].add_voter(id);
         talk(&mut all, 20);
     }
+
     // A state machine with a database, and one in memory.
     for applied in [all[0].raw.raft.raft_log.applied, 0] {
         let config = Config { applied, ..Config::new(1) };
         let mut alone =
             [Member::open(all[0].disk.after(Unsynced::Lost), &[1], config).expect("opens")];
+
         for _ in 0..3 {
             alone[0].raw.campaign().expect("a voter");
             assert_ne!(
@@ -75,27 +77,27 @@ impl log::Log for Warnings {
 static WARNINGS: Warnings = Warnings(Mutex::new(Vec::new()));
 
 fn record_warnings() {
-    let _ = log::set_logger(&WARNINGS); // another test may have set it
+    log::set_logger(&WARNINGS).expect("no other test sets a logger");
     log::set_max_level(log::LevelFilter::Warn);
 }
 
 #[test]
-fn a_requested_snapshot_and_a_rewritten_entry_cause_no_warning() {
-    const TERM: u64 = 4711;
-    record_warnings();
+fn a_rewritten_entry_and_a_requested_snapshot_remove_the_later_entries() {
+    const TERM: u64 = 7;
     let mut follower = Member::new(2, &[1, 2]);
     let storage = follower.raw.store().clone();
     let entries = [2, 3, 4].map(|index| entry(index, TERM, EntryType::EntryNormal, 10));
     storage.save(&entries, Some(&hard_state(TERM, 0, 1))).expect("fits");
     storage.save(&entries[..2], Some(&hard_state(TERM + 1, 0, 1))).expect("rewrites entry 3");
+    assert_eq!(all_entries(&storage), entries[..2]);
     follower = Member::open(follower.disk.kill(), &[], Config::new(2)).expect("opens");
 
     follower.raw.raft.pending_request_snapshot = 2;
     assert!(follower.raw.raft.restore(snapshot(2, TERM, voters(&[1, 2]))));
     let ready = follower.raw.ready();
     follower.raw.store().persist(&ready).expect("installs");
-    let warnings = WARNINGS.0.lock().expect("no panic").clone();
-    assert!(!warnings.iter().any(|line| line.contains("term 4711")), "W19: {warnings:?}");
+    let storage = follower.raw.store();
+    assert_eq!((storage.first_index(), storage.last_index()), (Ok(3), Ok(2)));
 }
 
 #[test]

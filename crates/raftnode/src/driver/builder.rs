@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
+use std::time::Duration;
 
 use bytes::Bytes;
-use oarlock_core::bootstrap::{Recovered, begin_restore, end_restore, record_own_data};
+use oarlock_core::bootstrap::{DerivedUrl, Recovered, begin_restore, end_restore, record_own_data};
 use oarlock_core::driver::apply::{Applier, Machine, Step};
 use oarlock_core::driver::handshake;
 use oarlock_core::driver::publish::Attributes;
@@ -18,7 +19,7 @@ use oarlock_core::{
     Config, Core, NoObserver, NodeEnd, Observer, StartError, StateMachine, WriteMode,
 };
 use oarlock_logstore::{LogReader, LogStore, SnapshotId, SnapshotStore};
-use oarlock_membership::{Levels, Member, Profile, is_unspecified};
+use oarlock_membership::{Member, Profile, is_unspecified};
 use oarlock_transport::{Handler, Transport};
 use parking_lot::Mutex;
 
@@ -32,32 +33,34 @@ use super::disk::writer::{Writer, WriterHandle};
 use super::handle::{NodeHandle, Running};
 use super::hosted::Hosted;
 use super::node::{HostedLoop, Node, Threads};
-use super::peers::handler::{PeerHandler, Queries};
+use super::peers::handler::PeerHandler;
 use super::requests::timing::Timing;
 use super::requests::waiters::Waiters;
 use super::runtime::Runtime;
 use super::state::answers::{Answerer, Question};
+use super::state::service::ServiceState;
 use super::state::url_overrides::UrlOverrides;
 use super::state::watchdog::Watcher;
-use super::state::{NodeOptions, NodeState};
+use super::state::{NodeOptions, NodeState, Queries};
 use super::{panicked, snapshots};
 use crate::log;
 
 /// Starts a node from its configuration, the result of [`boot`](crate::bootstrap::boot), and the stores of log and
 /// snapshots.
 ///
-/// `NodeSetup` does all of that for a member with a log on disk and TCP connections. If you use the builder directly,
-/// you have to guard against a lost disk yourself: run a [`Survey`](crate::bootstrap::Survey) before an initial
-/// member's first boot, set [`data_dir`](Self::data_dir), and allow library level 5 with [`Config::max_levels`].
+/// `NodeSetup` does all of that for a member with a log on disk and TCP connections.
 ///
-/// **A survey guards only members that use `TcpTransport`.** [Its documentation](crate::bootstrap::Survey) says what to
-/// do with another transport.
+/// A member that has lost its directory is refused by the peers that knew it. A sole founder first listens for them,
+/// for the [founding delay](Config::founding_delay). With `TcpTransport`, a [`Survey`](crate::bootstrap::Survey) asks
+/// them before anything is written. Set [`data_dir`](Self::data_dir), so that a duplicate that is found later stays
+/// refused.
 ///
 /// A transport needs a handler for received messages, and a node needs a transport. So [`start`](Self::start) takes a
 /// closure that gets the handler and returns the transport.
 ///
 /// ```
 /// # use oarlock_raftnode::{bootstrap::{Boot, boot}, membership::Cluster, transport::MemNetwork, *};
+/// # use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 /// # use std::{io, sync::Arc, time::Duration};
 /// # struct Nothing;
 /// # impl StateMachine for Nothing {
@@ -65,6 +68,7 @@ use crate::log;
 /// #     fn apply(&mut self, entry: &Committed<'_>) -> Result<usize, ApplyError> { Ok(entry.data.len()) }
 /// #     fn snapshot(&mut self) -> Result<Box<dyn SnapshotView>, ApplyError> { Err("none".into()) }
 /// #     fn restore(&mut self, _: SnapshotId, _: &mut dyn io::Read) -> Result<(), RestoreError> { Ok(()) }
+/// #     fn applied_index(&self) -> u64 { 0 }
 /// # }
 /// let cluster = Cluster::from_initial("token", &[("a", ["http://127.0.0.1:2380"])])?;
 /// let id = cluster.member_by_name("a").expect("it was just listed").id;
@@ -74,6 +78,7 @@ use crate::log;
 /// let network = MemNetwork::new(7);
 /// let transport = Arc::new(network.endpoint(recovered.identity()));
 /// let config = Config::new().heartbeat_interval(Duration::from_millis(5));
+/// let config = config.founding_delay(Duration::ZERO); // no earlier cluster can be in this memory
 /// let node = NodeBuilder::new(config, recovered, Box::new(log), Arc::new(snapshots)).start(Nothing, |handler| {
 ///     transport.start(handler);
 ///     Ok(transport)
@@ -88,7 +93,7 @@ pub struct NodeBuilder {
     store: Box<dyn LogStore>,
     snapshots: Arc<dyn SnapshotStore>,
     observer: Arc<dyn Observer>,
-    queries: Option<Queries>,
+    queries: Option<Arc<Queries>>,
     answerer: Option<Answerer>,
     machine_level: u32,
     options: NodeOptions,
@@ -140,8 +145,7 @@ impl NodeBuilder {
     /// The priority as a leader and the labels that the node publishes with its name; see
     /// [`NodeHandle::publish_profile`]. Defaults to those that the cluster knows.
     ///
-    /// The profile is published once the cluster is at library level 3. To reach that level, give every member a
-    /// profile, or set [`Config::max_levels`].
+    /// The profile is published once the cluster is at library level 3.
     #[must_use]
     pub fn profile(mut self, profile: Profile) -> Self {
         self.options.profile = Some(profile);
@@ -247,6 +251,17 @@ impl NodeBuilder {
         self
     }
 
+    /// Lets a sole founder recognize its cluster, although it may have bootstrapped that with the `default_urls`, or
+    /// with another URL that it had derived (M9). Without default URLs, nothing was derived.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn derived_url(mut self, token: &str, default_urls: Option<Vec<String>>) -> Self {
+        let token = token.to_owned();
+        self.options.derived_url =
+            default_urls.map(|default_urls| DerivedUrl { token, default_urls });
+        self
+    }
+
     /// Lets `spawn` provide the thread that runs the apply loop of [`start`](Self::start), and ends with it.
     #[doc(hidden)]
     #[must_use]
@@ -256,11 +271,11 @@ impl NodeBuilder {
     }
 
     /// Compares states as `oarlock-service` needs it (O30): the node checks its replay, compares as a sole member too,
-    /// and does not warn of a missing fingerprint, since a service gives none during an upgrade.
+    /// and tells `state` when it differs. The state machine has to keep `state` alive.
     #[doc(hidden)]
     #[must_use]
-    pub const fn for_service(mut self) -> Self {
-        self.options.is_service = true;
+    pub fn for_service(mut self, state: Arc<dyn ServiceState>) -> Self {
+        self.options.service = Some(state);
         self
     }
 
@@ -317,8 +332,8 @@ impl NodeBuilder {
     /// Proposals are answered with an `R`.
     ///
     /// `applied` is the index up to which the state durably holds every command; 0 for a state that begins empty. The
-    /// first [`Apply`](crate::Apply) consists of the snapshot to restore, if the state is behind one, and the members.
-    /// A state that may come from an incomplete restore counts as behind, whatever `applied` is.
+    /// first [`Apply`](crate::apply::Apply) consists of the snapshot to restore, if the state is behind one, and the
+    /// members. A state that may come from an incomplete restore counts as behind, whatever `applied` is.
     ///
     /// # Errors
     /// [`StartError`]. No thread is left running, and nothing was written except perhaps a
@@ -361,12 +376,14 @@ impl NodeBuilder {
     ///
     /// # Errors
     /// As for [`start`](Self::start).
+    #[doc(hidden)]
     pub fn start_hosted<S: StateMachine, T: Transport>(
-        self,
+        mut self,
         machine: S,
         runtime: Arc<dyn Runtime>,
         connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
     ) -> Result<(NodeHandle<S::Output>, Hosted), StartError> {
+        self.config = self.config.founding_delay(Duration::ZERO); // a host asks its peers itself (M13)
         let (start, machine) = self.restore(machine, Some(runtime))?;
         let PreparedNode { mut parts, mut store, answerer, .. } = start;
         let shared = Arc::clone(&parts.shared);
@@ -416,12 +433,8 @@ impl NodeBuilder {
     ) -> Result<PreparedNode, StartError> {
         let Self { config, recovered, store, snapshots, .. } = self;
         config.validate()?;
-        let uses_later_formats = self.options.keeps_own_data || self.options.profile.is_some();
-        let needs_levels = uses_later_formats && config.max_levels.is_none();
-        let allowed =
-            if needs_levels { config.clone().max_levels(Levels::ALL) } else { config.clone() };
         let reads = handshake::supported_levels(self.machine_level);
-        let gate = handshake::level_gate(reads, &allowed, &recovered)?;
+        let gate = handshake::level_gate(reads, &config, &recovered)?;
 
         // With a stale term, vote or incarnation, the node could vote twice, and answer new proposals with the results
         // of old ones.
@@ -533,12 +546,11 @@ impl PreparedNode {
         let (node, running, queue) =
             parts.assemble(core, log, (writer, watcher, Some(apply_done)), connect)?;
 
+        let transport = Arc::clone(node.transport());
         let thread = thread::Builder::new().name("oarlock-node".into()).spawn(move || node.run());
         let thread = thread.map_err(|error| {
             // The closure was dropped, and with it the node, the log and the queues.
-            if let Some(transport) = shared.transport.get() {
-                transport.stop();
-            }
+            transport.stop();
             shared.publish(|published| published.end = Some(NodeEnd::Stopped)); // so that `running` does not wait
             StartError::Thread(error)
         })?;
@@ -554,7 +566,7 @@ impl PreparedNode {
 struct NodeParts {
     shared: Arc<NodeState>,
     recovered: Recovered,
-    queries: Option<Queries>,
+    queries: Option<Arc<Queries>>,
     /// The index up to which the state machine contains every command.
     applied: u64,
 }
@@ -608,7 +620,7 @@ impl NodeParts {
         }
 
         let replay_check =
-            if shared.is_service { ReplayCheck::find(&*log, &recovered) } else { None };
+            shared.service_state().and_then(|state| ReplayCheck::find(&*log, &recovered, &*state));
 
         let mut waiters = Waiters::new(recovered.id, recovered.incarnation);
         waiters.epoch = shared.now();
@@ -616,17 +628,15 @@ impl NodeParts {
             shared.config.time_proposals.then(|| Timing::new(Arc::clone(&shared.observer)));
         let waiters = Arc::new(waiters);
 
-        let handler = Arc::new(PeerHandler::new(Arc::clone(&shared), queries));
-        let transport: Arc<dyn Transport> =
-            connect(Arc::clone(&handler) as _).map_err(StartError::Transport)?;
-        if let Err(error) = shared.config.validate_frame(transport.max_frame()) {
-            transport.stop();
-            return Err(error.into());
-        }
-        let _ = shared.transport.set(Arc::clone(&transport)); // set here only
-        handler.add_unlisted();
-
         let stop = Arc::new(AtomicBool::new(false));
+        let reader = Reader::start(log, Arc::clone(&shared), Arc::clone(&stop));
+        let reader = reader.map_err(StartError::Thread)?;
+
+        if let Some(queries) = queries {
+            shared.queries.set(queries);
+        }
+        let transport = start_transport(&shared, connect).inspect_err(|_| shared.release_lent())?;
+
         let applier = Applier::new(&core, &recovered, applied, shared.gate.lock().own());
         shared.publish_term_ends(&applier);
 
@@ -639,9 +649,8 @@ impl NodeParts {
             applier,
             &recovered,
         );
-        queue.replay_check = replay_check;
+        queue.replay_check = replay_check.map(Box::new);
 
-        let reader = Reader::new(log, Arc::clone(&shared), Arc::clone(&stop));
         let apply = Some(ApplyJobs::new(jobs, Arc::clone(&shared)));
         let threads = Threads { writer, reader, apply, apply_done, stop, _watcher: watcher };
         let table = Arc::clone(&waiters);
@@ -649,6 +658,23 @@ impl NodeParts {
             Node::new(core, Arc::clone(&shared), table, transport, threads, &recovered, applied);
         Ok((node, Running { shared, waiters, threads: Mutex::default() }, queue))
     }
+}
+
+fn start_transport<T: Transport>(
+    shared: &Arc<NodeState>,
+    connect: impl FnOnce(Arc<dyn Handler>) -> Result<Arc<T>, Box<dyn Error + Send + Sync>>,
+) -> Result<Arc<dyn Transport>, StartError> {
+    let handler = Arc::new(PeerHandler::new(Arc::clone(shared)));
+    let transport: Arc<dyn Transport> =
+        connect(Arc::clone(&handler) as _).map_err(StartError::Transport)?;
+    if let Err(error) = shared.config.validate_frame(transport.max_frame()) {
+        transport.stop();
+        return Err(error.into());
+    }
+
+    shared.transport.set(Arc::clone(&transport));
+    handler.add_unlisted();
+    Ok(transport)
 }
 
 /// A running node that still needs an apply loop.

@@ -120,7 +120,7 @@ impl Queues {
     }
 
     /// Adds something from a peer, if there is room.
-    fn message(&mut self, data: Data) -> Result<(), InboxError> {
+    fn push_message(&mut self, data: Data) -> Result<(), InboxError> {
         let bytes = data.bytes();
         // A message of any size is accepted when no other waits. Otherwise it would be repeated for ever.
         let large = self.message_bytes + bytes > MAX_MESSAGE_BYTES && self.messages > 0;
@@ -241,7 +241,7 @@ impl Inbox {
     pub(crate) fn data(&self, data: Data) -> Result<(), InboxError> {
         let mut queues = self.queues.lock();
         let wakes = if !data.is_request() {
-            queues.message(data)?;
+            queues.push_message(data)?;
             true
         } else if queues.has_room_for_request(self.max_requests) {
             queues.request(data)
@@ -259,7 +259,7 @@ impl Inbox {
         let before = queues.data.len();
         let mut refused = 0;
         for data in messages {
-            refused += u64::from(queues.message(data).is_err());
+            refused += u64::from(queues.push_message(data).is_err());
         }
 
         let late = self.late_ack.load(Ordering::Relaxed);
@@ -589,6 +589,7 @@ mod tests {
                 arrived
             })
         };
+
         let (mut control, mut data) = (VecDeque::new(), VecDeque::new());
         let mut taken = inbox.take(&mut Bursts::default(), &mut control, &mut data);
         while data.is_empty() {

@@ -2,8 +2,7 @@
 //!
 //! * `oarlock-node`: owns the core; waits for its inbox, until the next tick.
 //! * `oarlock-writer`: owns the log; waits for jobs of the node thread.
-//! * `oarlock-reader`, once a follower lacks entries that are not in memory: waits for reads that the node thread asks
-//!   for, and for the disk.
+//! * `oarlock-reader`: reads old entries for the node thread, and looks for deleted snapshots; waits for the disk.
 //! * `oarlock-apply`, or the owner of an [`ApplyQueue`]: owns the state machine; waits for jobs of the node thread, and
 //!   for that thread's answer to a conf change.
 //! * `oarlock-answers`, if the owner answers questions: waits for the owner's handler.
@@ -72,7 +71,7 @@ pub use requests::results::Results;
 pub(crate) mod runtime;
 mod snapshots;
 
-mod state;
+pub(crate) mod state;
 pub use state::answers::{Question, Reply};
 
 /// The error for a panic.
@@ -80,7 +79,9 @@ fn panicked(thread: &'static str, panic: &(dyn Any + Send)) -> Arc<NodeError> {
     Arc::new(NodeError::Panicked { thread, message: panic_message(panic) })
 }
 
-fn panic_message(panic: &(dyn Any + Send)) -> String {
+/// The text of a panic.
+#[must_use]
+pub fn panic_message(panic: &(dyn Any + Send)) -> String {
     if let Some(message) = panic.downcast_ref::<String>() {
         return message.clone();
     }

@@ -25,6 +25,7 @@ use super::requests::waiters::WaiterTable;
 use super::runtime::Work;
 use super::state::NodeState;
 use super::state::watchdog::Watcher;
+use crate::log;
 
 mod backlog;
 mod busy;
@@ -100,6 +101,8 @@ pub(super) struct Node {
     ticker: Ticker,
     /// Until when the node tries to shorten its first election.
     early_election: Option<Instant>,
+    /// Until when a sole founder listens for members of an earlier cluster (M9).
+    listens_until: Option<Instant>,
     sleep: sleep::Sleep,
     flow: busy::Flow,
 
@@ -112,7 +115,7 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn new(
-        core: Core,
+        mut core: Core,
         shared: Arc<NodeState>,
         waiters: Arc<dyn WaiterTable>,
         transport: Arc<dyn Transport>,
@@ -124,6 +127,15 @@ impl Node {
         let interval = shared.config.heartbeat_interval;
         let has_others = recovered.contacts.iter().any(|member| member.id != shared.id);
         let elects_early = has_others && shared.config.initial_tick_advance && !interval.is_zero();
+
+        let is_listening = shared.founding.is_listening();
+        core.hold_campaigns(is_listening);
+        if is_listening {
+            let delay = shared.config.founding_delay;
+            log::info!(
+                "listening for {delay:?} before a new cluster begins, in case an existing one expects a member here"
+            );
+        }
 
         let mut out = Outbox::new(Arc::clone(&shared), transport);
         let own = shared.id;
@@ -151,6 +163,7 @@ impl Node {
             now,
             ticker: Ticker::new(interval, now),
             early_election: elects_early.then_some(now + EARLY_ELECTION),
+            listens_until: is_listening.then(|| shared.after(shared.config.founding_delay)),
             sleep: sleep::Sleep::default(),
             flow: busy::Flow::default(),
             disks: stalls::DiskWatch::default(),
@@ -181,6 +194,7 @@ impl Node {
             self.update_peers();
         }
         self.reconnect_disputed_peers();
+        self.start_missing_threads();
 
         self.core.propose_awaited_promotion(|| self.shared.next_id()); // once it has caught up (M4)
         self.compaction.request();

@@ -44,7 +44,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// It is called before each tick, after a change of the term or the leader, and in each pass of a node that sleeps
     /// or has no leader. A wrong answer can delay or cause an election, and does no other harm. The default returns
     /// `None`: the node ticks, and campaigns by its own timeouts.
-    fn liveness(&self, standing: &Standing<'_>) -> Option<Liveness> {
+    fn liveness(&self, standing: &LivenessInput<'_>) -> Option<Liveness> {
         let _ = standing;
         None
     }
@@ -102,7 +102,7 @@ pub trait Runtime: Send + Sync + 'static {
 /// A node's place in its cluster, for [`Runtime::liveness`].
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-pub struct Standing<'a> {
+pub struct LivenessInput<'a> {
     /// The node's term.
     pub term: u64,
     /// The leader of that term, which may be this node; 0 if it knows none, or takes no part.

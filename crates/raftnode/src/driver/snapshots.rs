@@ -9,8 +9,10 @@ use oarlock_core::driver::snapshot::OpenError;
 use oarlock_core::util::chain::Chain;
 use oarlock_core::util::hex::Hex;
 use oarlock_logstore::{SnapshotError, SnapshotId, SnapshotStore};
+use oarlock_membership::rescued_cluster_id;
 use oarlock_wire::SnapshotHead;
 
+use super::inbox::input::Control;
 use super::runtime::JobKind;
 use super::state::NodeState;
 use crate::log;
@@ -66,11 +68,24 @@ pub(super) fn check(store: &dyn SnapshotStore, recovered: &Recovered) -> Result<
     let Some(found) = found else { return Ok(()) };
     let Ok(SnapshotHead { cluster, .. }) = read_head(store, found) else { return Ok(()) };
 
-    // A rescue leaves snapshots with the former cluster id.
-    if cluster.id() != recovered.cluster.id() && cluster.epoch() >= recovered.rescue_epoch {
+    // A rescue leaves snapshots with the former cluster id, and an interrupted one may leave one with the next.
+    let own = recovered.cluster.id();
+    let next =
+        [recovered.rescue_epoch + 1, cluster.epoch()].map(|epoch| rescued_cluster_id(own, epoch));
+    if cluster.id() != own
+        && !next.contains(&cluster.id())
+        && cluster.epoch() >= recovered.rescue_epoch
+    {
         return Err(StartError::ForeignSnapshots { found, cluster: cluster.id() });
     }
     Ok(())
+}
+
+/// Has a new snapshot written if the present one was deleted, because the next start needs it (W22).
+pub(super) fn replace_lost(shared: &NodeState) {
+    for SnapshotId { index, .. } in shared.snapshots.lost() {
+        shared.inbox.control(Control::SnapshotLost { index });
+    }
 }
 
 /// Removes older snapshots in a job, because removing a large file takes time, and the node thread must not wait for a

@@ -16,8 +16,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
+use bytes::Bytes;
 use crossbeam_utils::CachePadded;
-use oarlock_core::bootstrap::Recovered;
+use oarlock_core::bootstrap::{DerivedUrl, Recovered};
 use oarlock_core::driver::apply::Applier;
 use oarlock_core::driver::publish::Attributes;
 use oarlock_core::driver::{Counters, HistoryState, Subscribers, after};
@@ -27,7 +28,7 @@ use oarlock_logstore::{SnapshotId, SnapshotStore};
 use oarlock_membership::{Cluster, Profile, ProposalId, RescueProof};
 use oarlock_transport::Transport;
 use oarlock_wire::LogSummary;
-use oarlock_wire::levels::Gate;
+use oarlock_wire::levels::LevelGate;
 use parking_lot::{Condvar, Mutex};
 
 use super::inbox::Inbox;
@@ -41,39 +42,54 @@ use crate::waiter::{Pending, Resolver, pending};
 
 pub(super) mod answers;
 mod attributes;
+mod founding;
 #[cfg(feature = "metrics")]
 pub(super) mod histograms;
 mod kind;
+mod lent;
 mod levels;
 mod links;
 mod membership_check;
 pub(super) mod questions;
+pub(crate) mod service;
 pub(super) mod shared_apply;
 pub(super) mod stalls;
 pub(super) mod url_overrides;
 pub(super) mod watchdog;
 use answers::IncomingQuestions;
 use kind::NodeKind;
+use lent::Lent;
 use links::Links;
 use membership_check::MembershipCheck;
 use questions::OutgoingQuestions;
+use service::{ServiceState, ServiceWatch};
+
+/// How long an ended node waits for calls of its transport and its queries.
+const LENT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Answers queries of kinds that the node does not know; see [`NodeBuilder::queries`](crate::NodeBuilder::queries).
+pub(crate) type Queries = dyn Fn(&str, Bytes) -> Option<Bytes> + Send + Sync;
 
 /// What the owner has told the builder. The fields of [`NodeState`] with the same names explain them.
 #[derive(Default)]
 pub(crate) struct NodeOptions {
     pub(crate) keeps_own_data: bool,
     pub(crate) ends_at_lost_entries: bool,
-    pub(crate) is_service: bool,
+    pub(crate) service: Option<Arc<dyn ServiceState>>,
     pub(crate) attributes: Option<Attributes>,
     pub(crate) profile: Option<Profile>,
     pub(crate) configured_urls: Vec<String>,
     pub(crate) url_overrides: UrlOverrides,
     /// See [`NodeBuilder::data_dir`](crate::NodeBuilder::data_dir).
     pub(crate) data_dir: Option<PathBuf>,
+    /// See [`NodeBuilder::derived_url`](crate::NodeBuilder::derived_url).
+    pub(crate) derived_url: Option<DerivedUrl>,
 }
 
 pub(crate) struct NodeState {
     pub(crate) id: u64,
+    /// The process that has started the node.
+    pub(crate) process: u32,
     pub(crate) runtime: Arc<dyn Runtime>,
     kind: NodeKind,
     /// The present limit for the bytes of all proposals that wait for their result.
@@ -88,21 +104,20 @@ pub(crate) struct NodeState {
     /// Whether a verdict of lost entries ends the node, instead of leaving it in quarantine.
     pub(crate) ends_at_lost_entries: bool,
     /// See [`NodeBuilder::for_service`](crate::NodeBuilder::for_service).
-    pub(crate) is_service: bool,
+    pub(crate) service: Option<Box<ServiceWatch>>,
     /// See [`StateMachine::session_level`](crate::StateMachine::session_level).
     pub(crate) session_level: AtomicU32,
     pub(crate) subscribers: Subscribers,
-    /// Whether the transport has asked for the admission of a peer that said hello.
-    pub(crate) handshake_seen: AtomicBool,
+    pub(crate) founding: founding::FoundingWait,
     /// See [`Status::handshake_skipped`].
     pub(crate) handshake_skipped: AtomicBool,
     /// The incarnation in new proposal ids. The writer raises it if the data directory is an older copy (O22).
     pub(crate) incarnation: AtomicU64,
-    pub(crate) birth: u64,
+    pub(crate) directory_id: u64,
     /// The commit index that the log had when the node started.
     pub(crate) commit_at_start: u64,
     /// A random number for each start: see
-    /// [`HelloExtension::start_nonce`](oarlock_wire::HelloExtension::start_nonce).
+    /// [`Hello::start_nonce`](oarlock_wire::Hello::start_nonce).
     pub(crate) start_nonce: u64,
     pub(crate) inbox: CachePadded<Inbox>,
     pub(crate) counters: Counters,
@@ -121,17 +136,16 @@ pub(crate) struct NodeState {
     pub(crate) begins_with_restore: AtomicBool,
     /// A write in progress on the node thread, for the thread that watches it.
     pub(crate) inline_write: InlineWrite,
-    pub(crate) transport: OnceLock<Arc<dyn Transport>>,
+    pub(crate) transport: Lent<dyn Transport>,
+    pub(crate) queries: Lent<Queries>,
     pub(crate) links: Links,
     /// The peer URLs in this member's configuration; empty if the owner names none.
     pub(super) configured_urls: Vec<String>,
     pub(super) url_overrides: UrlOverrides,
     /// Decides which peers can read the log. Locked only for moments.
-    pub(crate) gate: Mutex<Gate>,
+    pub(crate) gate: Mutex<LevelGate>,
     /// Whether a thread computes a fingerprint of the state.
     pub(crate) takes_fingerprint: AtomicBool,
-    /// Whether a service has applied a command since the last comparison began.
-    pub(crate) has_uncompared_command: AtomicBool,
     /// A snapshot of a leader that was received and that raft has not accepted yet: its id and its length.
     pub(super) received: Mutex<Option<(SnapshotId, u64)>>,
     /// The index of the last snapshot that began to arrive from a leader; 0 if there is none, or it was not stored.
@@ -175,7 +189,7 @@ pub(crate) struct Published {
     /// The summary of the log for hellos; `None` on a host.
     pub(crate) summary: Option<Box<LogSummary>>,
     /// The data directory ids in the whole log.
-    pub(crate) births: BTreeMap<u64, u64>,
+    pub(crate) directory_ids: BTreeMap<u64, u64>,
     rescue_proof: Option<Box<RescueProof>>,
     pub(crate) cluster: Arc<Cluster>,
     /// Removed members, whose connections are refused.
@@ -193,7 +207,7 @@ impl Published {
     /// The members as this node reports them to others.
     pub(crate) fn report(&self) -> Cluster {
         Cluster::clone(&self.cluster)
-            .with_births(self.births.clone())
+            .with_directory_ids(self.directory_ids.clone())
             .with_history(self.history.settled())
             .with_rescue_proof(self.rescue_proof.as_deref().cloned())
     }
@@ -206,7 +220,7 @@ impl NodeState {
         recovered: &Recovered,
         snapshots: Arc<dyn SnapshotStore>,
         observer: Arc<dyn Observer>,
-        gate: Gate,
+        gate: LevelGate,
         options: NodeOptions,
         host: Option<Arc<dyn Runtime>>,
     ) -> Result<Self, StartError> {
@@ -214,7 +228,8 @@ impl NodeState {
         let kind = if is_hosted {
             NodeKind::Hosted { event_loop: OnceLock::new(), is_asleep: AtomicBool::new(false) }
         } else {
-            let membership_check = Box::new(MembershipCheck::new(recovered, options.data_dir)?);
+            let check = MembershipCheck::new(recovered, options.data_dir, options.derived_url)?;
+            let membership_check = Box::new(check);
             NodeKind::Threads { shared_apply: OnceLock::new(), membership_check }
         };
         let inbox = Inbox::new(config.max_waiting_proposals, host.clone());
@@ -238,14 +253,16 @@ impl NodeState {
             max_request_bytes: AtomicUsize::new(config.max_request_bytes),
             keeps_own_data: options.keeps_own_data,
             ends_at_lost_entries: options.ends_at_lost_entries,
-            is_service: options.is_service,
+            service: options
+                .service
+                .map(|state| Box::new(ServiceWatch::new(&state, recovered.incarnation == 1))),
             session_level: AtomicU32::new(0),
             subscribers: Subscribers::default(),
-            handshake_seen: AtomicBool::new(false),
+            founding: founding::FoundingWait::new(&config, recovered),
             handshake_skipped: AtomicBool::new(false),
             config,
             incarnation: AtomicU64::new(recovered.incarnation),
-            birth: recovered.birth,
+            directory_id: recovered.directory_id,
             commit_at_start: recovered.hard_state.commit,
             start_nonce,
             acknowledged_by_writer: AtomicU64::new(0),
@@ -258,13 +275,14 @@ impl NodeState {
             apply_steps: CachePadded::default(),
             begins_with_restore: AtomicBool::new(false),
             inline_write: InlineWrite::default(),
-            transport: OnceLock::new(),
+            process: std::process::id(),
+            transport: Lent::empty(),
+            queries: Lent::empty(),
             links: Links::default(),
             configured_urls: options.configured_urls,
             url_overrides: options.url_overrides,
             gate: Mutex::new(gate),
             takes_fingerprint: AtomicBool::new(false),
-            has_uncompared_command: AtomicBool::new(false),
             received: Mutex::default(),
             incoming_snapshot: AtomicU64::new(0),
             attributes: DesiredAttributes::new(options.attributes, runtime.now()),
@@ -283,7 +301,7 @@ impl NodeState {
                 stuck: BTreeMap::new(),
                 history: recovered.history(),
                 summary: None,
-                births: recovered.known_births(),
+                directory_ids: recovered.known_directory_ids(),
                 rescue_proof: recovered.rescue_proof().map(Box::new),
                 cluster: Arc::new(recovered.cluster.clone()),
                 removed: BTreeSet::new(), // the node thread knows
@@ -297,6 +315,26 @@ impl NodeState {
             end_waiters: Mutex::default(),
             runtime,
         })
+    }
+
+    /// Gives up everything that may hold this state in turn (O60).
+    pub(crate) fn release_lent(self: &Arc<Self>) {
+        self.answers.close();
+        let release =
+            |node: &Self, timeout| node.queries.release(timeout) && node.transport.release(timeout);
+        if release(self, LENT_TIMEOUT) {
+            return;
+        }
+
+        // A call of the owner's code hangs. Without a thread that waits for it, the node's memory stays.
+        let node = Arc::clone(self);
+        let thread = std::thread::Builder::new().name("oarlock-release".into());
+        drop(thread.spawn(move || while !release(&node, LENT_TIMEOUT) {}));
+    }
+
+    /// The state of the service, if this node runs one.
+    pub(crate) fn service_state(&self) -> Option<Arc<dyn ServiceState>> {
+        self.service.as_ref()?.state()
     }
 
     pub(crate) fn now(&self) -> Instant {

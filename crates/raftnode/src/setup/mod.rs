@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use oarlock_admission::Survey;
 use oarlock_admission::network::answer_timeout;
 use oarlock_admission::setup::{
     Application, Goal, Intent, JoinHandler, JoinRules, Rescue, SetupError, Started,
@@ -13,7 +12,7 @@ use oarlock_admission::setup::{
 };
 use oarlock_admission::tcp::TcpNetwork;
 #[cfg(doc)]
-use oarlock_core::bootstrap::found_from_backup;
+use oarlock_core::bootstrap::bootstrap_from_backup;
 use oarlock_core::bootstrap::{Recovered, Standalone};
 use oarlock_core::driver::after;
 use oarlock_core::{
@@ -71,7 +70,8 @@ pub struct NodeSetup {
     application: Option<String>,
     joins: JoinRules,
     join_timeout: Option<Duration>,
-    founding_delay: Duration,
+    founding_delay: Option<Duration>,
+    restored_term: u64,
     mmap: bool,
     customize: Customize,
     check: Check,
@@ -99,14 +99,15 @@ impl NodeSetup {
             application: None,
             joins: JoinRules::default(),
             join_timeout: None,
-            founding_delay: Survey::FOUNDING_DELAY,
+            founding_delay: None,
+            restored_term: 1,
             mmap: true,
             customize: Box::new(|builder| builder),
             check: Box::new(|_, _| Ok(())),
         }
     }
 
-    /// The node's settings. Unless they set [`max_levels`](Config::max_levels), all levels are allowed.
+    /// The node's settings.
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
@@ -157,10 +158,10 @@ impl NodeSetup {
     }
 
     /// How long a member listens before it bootstraps a cluster, or is rescued. If it has lost its directory, it does
-    /// not know the members that were added later, but those dial it. Defaults to 2.5 s, since they dial at least every
-    /// two seconds.
+    /// not know the members that were added later, but those dial it. Defaults to that of the [`config`](Self::config),
+    /// which is 2.5 s, since they dial at least every two seconds.
     pub const fn founding_delay(mut self, delay: Duration) -> Self {
-        self.founding_delay = delay;
+        self.founding_delay = Some(delay);
         self
     }
 
@@ -224,8 +225,11 @@ impl NodeSetup {
 
         let goal = match mode {
             StartMode::Rescue => Goal::Rescue(Rescue {
-                options: Standalone { again: true, ..Standalone::new(UncommittedTail::Keep) },
-                applied: machine.keeps_own_data().then(|| machine.applied_index()),
+                options: Standalone {
+                    again: true,
+                    applied: machine.keeps_own_data().then(|| machine.applied_index()),
+                    ..Standalone::new(UncommittedTail::Keep)
+                },
                 asks: true,
             }),
             _ => Goal::Enter { may_found: true },
@@ -267,8 +271,8 @@ impl NodeSetup {
         self.run(&intent, None, machine)
     }
 
-    /// Bootstraps a new cluster whose state is `backup`, as [`found_from_backup`] describes. `machine_level` is [that
-    /// of the backup](crate::Backup::machine_level). Restart the member with [`start`](Self::start).
+    /// Bootstraps a new cluster whose state is `backup`, as [`bootstrap_from_backup`] describes. `machine_level` is
+    /// [that of the backup](crate::Backup::machine_level). Restart the member with [`start`](Self::start).
     ///
     /// `backup` is written out three times, and has to give the same bytes each time, on every founder. A
     /// [`BackupFile`](crate::BackupFile) or a `Vec<u8>` does.
@@ -294,9 +298,17 @@ impl NodeSetup {
         machine: M,
     ) -> Result<NodeHandle<M::Output>, SetupError> {
         // Library level 1 is the lowest with machine levels. It is part of the id, so all versions must agree on it.
-        let founding_levels = Levels::new(1, machine_level);
-        let intent = Intent { founding_levels, ..self.intent(Goal::Restore, founders, &machine)? };
+        let bootstrap_levels = Levels::new(1, machine_level);
+        let intent = self.intent(Goal::Restore, founders, &machine)?;
+        let intent = Intent { bootstrap_levels, restored_term: self.restored_term, ..intent };
         self.run(&intent, Some(backup), machine)
+    }
+
+    /// The term in which [`restore`](Self::restore) lets this member begin.
+    #[doc(hidden)]
+    pub const fn restored_term(mut self, term: u64) -> Self {
+        self.restored_term = term;
+        self
     }
 
     fn intent(
@@ -318,7 +330,7 @@ impl NodeSetup {
             application: self.application.clone().map(|name| Application { name, level }),
             replaces: self.joins.replaces,
             repairs: self.joins.repairs,
-            founding_delay: self.founding_delay,
+            founding_delay: self.founding_delay.unwrap_or(self.config.founding_delay),
             timeout: self.join_timeout,
             answer_timeout: answer_timeout(self.config.election_timeout()),
             ..Intent::new(goal, &self.url, &members, levels)
@@ -376,6 +388,7 @@ impl NodeSetup {
         let waits_for_founders = self.config.wait_for_founders.unwrap_or(false);
         let config =
             self.config.clone().max_levels(self.max_levels()).wait_for_founders(waits_for_founders);
+        let config = config.founding_delay(Duration::ZERO); // the start has listened
 
         let has_tls = self.url.starts_with("https://");
         let rules = JoinRules { has_tls, ..self.joins };

@@ -11,9 +11,11 @@ use std::time::{Duration, Instant};
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::{Change, Cluster};
+use oarlock_raftnode::status::Role;
+use oarlock_raftnode::storage::WalOptions;
 use oarlock_raftnode::transport::{Identity, MemNetwork};
 use oarlock_raftnode::wal::testing::{SimDisk, Unsynced};
-use oarlock_raftnode::{Config, NodeBuilder, NodeEnd, NodeHandle, Role, WalOptions};
+use oarlock_raftnode::{Config, NodeBuilder, NodeEnd, NodeHandle};
 use parking_lot::Mutex;
 
 use crate::points::{Failure, Place, Trigger};
@@ -106,6 +108,7 @@ impl World {
         let founders = Cluster::from_initial(name, &list).expect("a valid list");
 
         let config = Config::new()
+            .founding_delay(Duration::ZERO)
             .heartbeat_interval(Duration::from_millis(30))
             .election_ticks(10)
             .snapshot_count(25)
@@ -202,7 +205,7 @@ impl World {
             Action::Wait => fail::cfg_callback(&point, pause(&hits)).expect("a callback"),
         }
 
-        let deadline = Instant::now() + crate::support::PATIENCE;
+        let deadline = Instant::now() + crate::support::WAIT_TIMEOUT;
         let mut failed = None;
         loop {
             let done = match run.action {

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_raftnode::bootstrap::{Admission, Answer, Boot, BootError, Unwelcome, boot};
+use oarlock_raftnode::error::{Busy, ChangeMembersError};
 use oarlock_raftnode::membership::{Change, ChangeEntry, Cluster, Member};
 use oarlock_raftnode::raft::eraftpb::{Entry, EntryType, HardState};
+use oarlock_raftnode::storage::{LogBatch, LogStore, MemSnapshots, MemStore, convert};
 use oarlock_raftnode::transport::QUERY_MEMBERS;
-use oarlock_raftnode::{
-    Busy, ChangeMembersError, LogBatch, LogStore, MemSnapshots, MemStore, NodeBuilder,
-    ProposeError, convert,
-};
+use oarlock_raftnode::{NodeBuilder, ProposeError};
 
 use crate::support::{Journal, TestCluster, config, member, wait_for};
 
@@ -78,6 +77,7 @@ fn an_older_copy_that_nobody_notices_gets_no_answers_of_its_earlier_run() {
     cluster.stop(away);
     let (older, snapshots) =
         (cluster.nodes[&away].store.crash(), cluster.nodes[&away].snapshots.clone());
+
     cluster.boot(away, older.crash(), snapshots.clone(), &Boot::Restart);
     for _ in 0..3 {
         cluster.handle(away).propose("earlier").wait().expect("applied");
@@ -92,6 +92,7 @@ fn an_older_copy_that_nobody_notices_gets_no_answers_of_its_earlier_run() {
         cluster.restart(id);
     }
     later.wait().expect("applied");
+
     assert!(
         cluster.nodes[&away].lines().iter().any(|line| line.contains("later")),
         "O22: answered, and lost"
@@ -106,6 +107,7 @@ fn nobody_is_added_or_moved_to_where_they_cannot_be_dialled() {
     cluster.network.check_urls(true);
     let id = cluster.leader();
     let node = cluster.handle(id);
+
     for urls in [vec!["127.0.0.1:7".to_owned()], vec!["http://127.0.0.1".to_owned()], vec![]] {
         let member = Member { id: 7, peer_urls: urls.clone(), ..Member::default() };
         let voter = || Change::AddVoter(member.clone());
@@ -148,6 +150,7 @@ fn a_log_that_holds_a_member_whom_nobody_can_dial_starts() {
     let (_, data) = ChangeEntry::new(Change::AddLearner(member)).encode();
     let data = convert::to_raft(data);
     let mut entry = Entry { index: state.last_index + 1, data, ..Entry::default() };
+
     entry.term = state.hard_state.term;
     entry.set_entry_type(EntryType::EntryConfChange);
     let hard_state = HardState { commit: entry.index, ..state.hard_state };
@@ -160,8 +163,8 @@ fn a_log_that_holds_a_member_whom_nobody_can_dial_starts() {
     cluster.handle(id).change_members(Change::Remove(7)).wait().expect("removed");
 }
 
-/// The birth id of its data directory shows that a member has run, even if its service publishes nothing. With an empty
-/// log it would vote a second time (M1).
+/// The directory id of its data directory shows that a member has run, even if its service publishes nothing. With an
+/// empty log it would vote a second time (M1).
 #[test]
 fn a_member_of_a_service_that_publishes_nothing_does_not_begin_twice() {
     let mut cluster = TestCluster::new(3, config());
@@ -172,17 +175,19 @@ fn a_member_of_a_service_that_publishes_nothing_does_not_begin_twice() {
     let report = wait_for("the births to be known", || {
         let answer = cluster.network.query(leader, QUERY_MEMBERS, Bytes::new())?;
         let report = Cluster::decode(&answer).expect("a cluster");
-        // A birth is reported before its entry is applied, which gives a nameless member a name.
+        // A directory id is reported before its entry is applied, which gives a nameless member a name.
         let is_known = |id: &u64| {
-            report.birth(*id).is_some() && report.member(*id).is_some_and(Member::is_started)
+            report.directory_id(*id).is_some() && report.member(*id).is_some_and(Member::is_started)
         };
         [id, JOINER].iter().all(is_known).then_some(report)
     });
+
     assert_eq!(
-        Admission::found(id, &cluster.cluster)
+        Admission::bootstrap(id, &cluster.cluster)
             .decide(&[Answer::Silent, Answer::Member(report.clone())]),
         Err(Unwelcome::AlreadyBootstrapped { id })
     );
+
     let again = Boot::Join { id: JOINER, cluster: report };
     let refused = boot(&mut MemStore::new(), &MemSnapshots::new(), &again);
     assert!(matches!(refused, Err(BootError::AlreadyStarted { id: JOINER })), "{refused:?}");
@@ -216,6 +221,7 @@ fn a_learner_is_promoted_once_it_has_caught_up() {
     let promote = |cluster: &TestCluster, by| {
         cluster.handle(by).change_members(Change::Promote(JOINER)).wait().map(drop)
     };
+
     for by in [leader, follower] {
         let refused = promote(&cluster, by).expect_err("it holds nothing yet");
         let behind = ProposeError::Busy(Busy::LearnerBehind);

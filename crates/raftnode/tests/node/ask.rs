@@ -1,6 +1,7 @@
 //! A member that starts asks its peers for their members.
 
-use oarlock_raftnode::bootstrap::ask_members;
+use oarlock_raftnode::bootstrap::ask_members_with;
+use oarlock_raftnode::transport::TcpOptions;
 
 use crate::support::{HOUR, returns, wait_for};
 
@@ -15,7 +16,7 @@ fn the_silent_are_waited_for_once() {
     };
     let silent: Vec<_> = (0..8).map(|_| silent_peer()).collect();
     let urls: Vec<_> = silent.iter().map(|(_, urls)| urls.clone()).collect();
-    let asking = std::thread::spawn(move || ask_members(&urls, HOUR));
+    let asking = std::thread::spawn(move || ask_members_with(&TcpOptions::new(), &urls, HOUR));
     let mut questions = Vec::new();
     wait_for("all peers to be asked at once", || {
         questions.extend(silent.iter().filter_map(|(listener, _)| listener.accept().ok()));

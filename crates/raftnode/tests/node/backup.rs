@@ -1,12 +1,14 @@
-//! Clusters that were founded from a backup, on real nodes: they work like any other, and refuse founders with another
-//! backup.
+//! Clusters that were bootstrapped from a backup, on real nodes: they work like any other, and refuse founders with
+//! another backup.
 
 use std::io::{self, Write};
 
-use oarlock_raftnode::bootstrap::{Boot, Standalone, Unwelcome, found_from_backup};
+use oarlock_raftnode::bootstrap::{Boot, Standalone, Unwelcome, bootstrap_from_backup};
+use oarlock_raftnode::error::NodeError;
 use oarlock_raftnode::membership::{Change, Cluster, UncommittedTail};
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::MemNetwork;
-use oarlock_raftnode::{Config, MemSnapshots, MemStore, NodeEnd, NodeError, SnapshotView};
+use oarlock_raftnode::{Config, NodeEnd, SnapshotView};
 
 use crate::support::{TestCluster, config, config_without_elections, member, wait_for};
 
@@ -35,10 +37,11 @@ fn founders(config: Config) -> (TestCluster, Vec<u64>) {
     (TestCluster { network: MemNetwork::new(7), config, cluster, nodes }, ids)
 }
 
-/// Founds one member from a backup, and starts it as a later process would.
+/// Bootstraps one member from a backup, and starts it as a later process would.
 fn start(cluster: &mut TestCluster, id: u64, mut backup: Backup) {
     let (mut store, snapshots) = (MemStore::new(), MemSnapshots::new());
-    found_from_backup(&mut store, &snapshots, id, &cluster.cluster, &mut backup).expect("founded");
+    bootstrap_from_backup(&mut store, &snapshots, id, &cluster.cluster, &mut backup)
+        .expect("founded");
     cluster.boot(id, store, snapshots, &Boot::Restart);
 }
 
@@ -73,6 +76,7 @@ fn a_founder_that_comes_late_catches_up() {
         for n in 0..entries {
             cluster.handle(ids[0]).propose(format!("{n}")).wait().expect("two of three agree");
         }
+
         if entries == 100 {
             let leader = cluster.leader();
             wait_for("the log to be compacted", || {
@@ -81,6 +85,7 @@ fn a_founder_that_comes_late_catches_up() {
         }
         start(&mut cluster, ids[2], lines(10));
         cluster.settle(10 + entries);
+
         // The lines are visible before a restore is counted. The next entry is applied after that.
         cluster.handle(ids[2]).propose("it takes part").wait().expect("applied");
         let installed = cluster.handle(ids[2]).stats().snapshots_installed;
@@ -119,7 +124,7 @@ fn the_only_survivor_of_a_restored_cluster_goes_on_alone() {
     }
     let survivor = cluster.nodes.remove(&ids[0]).expect("it was there");
     cluster.nodes.clear();
-    let rescue = Standalone { tail: UncommittedTail::Keep, keep_cluster_id: false, again: false };
+    let rescue = Standalone::new(UncommittedTail::Keep);
     cluster.boot(ids[0], survivor.store, survivor.snapshots, &Boot::Standalone(rescue));
     cluster.handle(ids[0]).propose("alone").wait().expect("a majority of one");
     assert_eq!(cluster.settle(12)[10..], ["new", "alone"]);
@@ -136,7 +141,10 @@ fn a_founder_with_another_backup_is_refused() {
     cluster.handle(ids[0]).propose("x").wait().expect("two of three agree");
     let end = wait_for("the third to be refused", || cluster.handle(ids[2]).end());
     let NodeEnd::Failed(error) = &end else { panic!("{end:?}") };
-    assert!(matches!(&**error, NodeError::Unwelcome(Unwelcome::Strangers { .. })), "{error}");
+    assert!(
+        matches!(&**error, NodeError::Unwelcome(Unwelcome::ClusterIdMismatch { .. })),
+        "{error}"
+    );
     assert_eq!(cluster.nodes[&ids[2]].lines(), lines(11).0, "it gets nothing from the others");
     let told = crate::support::lines::with(&[&format!("{:x}", ids[2]), "another backup"]);
     assert!(!told.is_empty(), "no warning names the backup");

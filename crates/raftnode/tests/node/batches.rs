@@ -7,12 +7,14 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use assert_matches::assert_matches;
+use oarlock_raftnode::apply::Fingerprint;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::MemNetwork;
 use oarlock_raftnode::{
-    ApplyError, Committed, Config, Fingerprint, MemSnapshots, MemStore, NodeBuilder, NodeEnd,
-    NodeHandle, ProposeError, RestoreError, SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Committed, Config, NodeBuilder, NodeEnd, NodeHandle, ProposeError, RestoreError,
+    SnapshotId, SnapshotView, StateMachine,
 };
 use parking_lot::Mutex;
 
@@ -81,6 +83,10 @@ impl StateMachine for Database {
     fn restore(&mut self, _: SnapshotId, _: &mut dyn Read) -> Result<(), RestoreError> {
         Err("no member falls behind".into())
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 /// Starts `N` members, and waits until each has committed one entry.
@@ -103,7 +109,7 @@ fn start<const N: usize>(config: &Config) -> [(NodeHandle<()>, Arc<Commits>); N]
         });
         (node.expect("it starts"), commits)
     });
-    nodes[0].0.until_leader(support::PATIENCE).wait().expect("a leader");
+    nodes[0].0.until_leader(support::WAIT_TIMEOUT).wait().expect("a leader");
     nodes[0].0.propose("first").wait().expect("a lone entry waits for no other");
     for (_, commits) in &nodes {
         wait_for("the first commit", || (commits.done.lock().len() == 1).then_some(()));

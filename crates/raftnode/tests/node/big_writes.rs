@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use oarlock_raftnode::NodeBuilder;
 use oarlock_raftnode::bootstrap::{Boot, Recovered, boot};
+use oarlock_raftnode::error::{ConfigError, StartError};
 use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::storage::{SnapshotStore, WalOptions, WalStore, WriteMode};
 use oarlock_raftnode::transport::{MemNetwork, MemTransport};
-use oarlock_raftnode::{
-    ConfigError, NodeBuilder, SnapshotStore, StartError, WalOptions, WalStore, WriteMode,
-};
 
 use crate::support::{Journal, config};
 

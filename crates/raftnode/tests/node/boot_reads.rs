@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use oarlock_raftnode::bootstrap::{Boot, Recovered, Standalone, boot};
+use oarlock_raftnode::core::LogView;
 use oarlock_raftnode::membership::{Cluster, ProposalId, UncommittedTail};
 use oarlock_raftnode::raft::eraftpb::{Entry, EntryType};
+use oarlock_raftnode::storage::{
+    LogBatch, LogError, LogReader, LogStore, MemSnapshots, MemStore, convert,
+};
 use oarlock_raftnode::testing::hard_state;
 use oarlock_raftnode::transport::{Identity, MemNetwork};
-use oarlock_raftnode::{
-    Config, LogBatch, LogError, LogReader, LogStore, LogView, MemSnapshots, MemStore, NodeBuilder,
-    Payload, convert,
-};
+use oarlock_raftnode::wire::Payload;
+use oarlock_raftnode::{Config, NodeBuilder};
 use parking_lot::Mutex;
 
 use crate::support::read_through::ReadThrough;
@@ -82,7 +84,13 @@ fn a_start_reads_what_is_not_committed_once() {
     let transport =
         MemNetwork::new(1).endpoint(Identity::new(recovered.id, recovered.cluster.id()));
     let transport = Arc::new(transport);
-    let builder = NodeBuilder::new(Config::new(), recovered, Box::new(log), Arc::new(snapshots));
+    let builder = NodeBuilder::new(
+        Config::new().founding_delay(Duration::ZERO),
+        recovered,
+        Box::new(log),
+        Arc::new(snapshots),
+    );
+
     let (node, queue) = builder
         .start_handoff::<(), _>(0, |handler| {
             transport.start(handler);
@@ -91,11 +99,13 @@ fn a_start_reads_what_is_not_committed_once() {
         .expect("it starts");
     node.campaign(); // raft-rs first counts the committed conf changes
     assert_eq!(node.status().commit, 3, "it cannot win");
+
     let deadline = Instant::now() + Duration::from_secs(20);
     while reads.times(3) < 2 {
         assert!(Instant::now() < deadline, "what is committed was not read for the apply loop");
         std::thread::sleep(Duration::from_millis(1)); // another thread reads it
     }
+
     for index in 1..=LAST {
         let applied = u32::from(index <= 3);
         assert_eq!(reads.times(index), 1 + applied, "entry {index}");
@@ -119,7 +129,7 @@ fn changes(recovered: &Recovered, log: &ReadThrough) -> Vec<u64> {
 fn a_rescue_reads_every_entry_once_and_knows_what_it_appended() {
     for tail in [UncommittedTail::Keep, UncommittedTail::Discard] {
         let (mut log, reads, snapshots) = member();
-        let rescue = Standalone { tail, keep_cluster_id: false, again: false };
+        let rescue = Standalone::new(tail);
         let recovered =
             boot(&mut log, &snapshots, &Boot::Standalone(rescue)).expect("it can be rescued");
         let kept = if tail == UncommittedTail::Keep { LAST } else { 3 };

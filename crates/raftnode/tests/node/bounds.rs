@@ -3,14 +3,14 @@
 
 use std::time::{Duration, Instant};
 
+use oarlock_raftnode::error::{Busy, ChangeMembersError, TransferError, Unknown};
 use oarlock_raftnode::membership::Change;
-use oarlock_raftnode::{
-    Busy, ChangeMembersError, Config, NodeEnd, NodeHandle, ProposeError, ReadError, Role,
-    TransferError, Unknown, WriteMode,
-};
+use oarlock_raftnode::status::Role;
+use oarlock_raftnode::storage::WriteMode;
+use oarlock_raftnode::{Config, NodeEnd, NodeHandle, ProposeError, ReadError};
 
 use crate::support::{
-    PATIENCE, TestCluster, config, config_without_elections, member, returns, wait_for,
+    TestCluster, WAIT_TIMEOUT, config, config_without_elections, member, returns, wait_for,
 };
 use crate::virtual_time::{VirtualCluster, answer};
 
@@ -23,7 +23,7 @@ fn busy(reason: Busy) -> ProposeError {
 
 /// Proposes until a proposal is refused with `error`.
 fn propose_until(cluster: &TestCluster, at: u64, error: &ProposeError) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut waiting = Vec::new();
     wait_for(&format!("{error}"), || {
         waiting.push(cluster.handle(at).propose_by("x".repeat(600), deadline));
@@ -84,7 +84,7 @@ fn a_follower_with_too_much_to_sync_lets_messages_go() {
         let leader = cluster.handle(cluster.leader());
         leader.publish("leader", Vec::new()).wait().ok()?;
         let peer = leader.status().peers.into_iter().find(|peer| peer.id == follower)?;
-        (peer.state == oarlock_raftnode::PeerState::Replicate).then_some(())
+        (peer.state == oarlock_raftnode::status::PeerState::Replicate).then_some(())
     });
 
     trace.shut(true);
@@ -121,12 +121,14 @@ fn requests_end_by_their_deadlines_without_a_majority() {
     let (read, lease) = (handle.read_index(), handle.read_lease());
     cluster.advance(timeout);
     assert_eq!(answer(propose).err(), Some(unknown.clone()));
+
     for pending in [change, publish, update] {
         let error = answer(pending).expect_err("no majority");
         assert!(matches!(&error, ChangeMembersError::Propose(e) if *e == unknown), "{error}");
     }
     assert_eq!(answer(read), Err(ReadError::TimedOut));
     assert_eq!(answer(lease), Err(ReadError::TimedOut));
+
     // Handing over has a bound of its own: two election timeouts.
     let transfer = handle.transfer_leader(other);
     cluster.advance(2 * config.election_timeout());
@@ -136,9 +138,9 @@ fn requests_end_by_their_deadlines_without_a_majority() {
 
 /// The node thread itself hangs in a sync. Every call returns while it still hangs.
 #[test]
-#[expect(deprecated, reason = "tests released methods")]
 fn a_node_thread_that_hangs_holds_up_no_call() {
     let config: Config = config()
+        .max_levels(oarlock_raftnode::Levels::ZERO) // the writer's thread would sync the entry of a level upgrade
         .write_mode(WriteMode::Auto)
         .election_ticks(5)
         .request_timeout(Duration::from_millis(200))
@@ -168,8 +170,10 @@ fn a_node_thread_that_hangs_holds_up_no_call() {
     ends("read_lease", |handle| handle.read_lease().wait().is_err());
     ends("transfer_leader", |handle| handle.transfer_leader(7).wait().is_err());
     ends("status", |handle| handle.status().id == handle.id());
-    ends("wait_applied", |handle| !handle.wait_applied(99, Duration::from_millis(50)));
-    ends("wait_leader", |handle| handle.wait_leader(Duration::from_millis(50)).is_some());
+    ends("until_applied", |handle| {
+        handle.until_applied(99, Duration::from_millis(50)).wait().is_err()
+    });
+    ends("until_voter", |handle| handle.until_voter(99, Duration::from_millis(50)).wait().is_err());
     handle.campaign(); // these wait for nothing
     handle.advance_ticks(1);
 
@@ -182,7 +186,7 @@ fn a_node_thread_that_hangs_holds_up_no_call() {
 /// in time.
 #[test]
 fn many_proposals_at_once_on_a_follower_are_all_answered() {
-    let cluster = TestCluster::new(3, config().request_timeout(PATIENCE));
+    let cluster = TestCluster::new(3, config().request_timeout(WAIT_TIMEOUT));
     cluster.elect(cluster.ids()[0]);
     let follower = cluster.follower();
     cluster.handle(follower).propose("first").wait().expect("applied");

@@ -7,13 +7,14 @@ use std::thread;
 use std::time::Duration;
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::error::NodeError;
 use oarlock_raftnode::membership::{Change, Member};
-use oarlock_raftnode::{
-    Applied, Config, NodeBuilder, NodeEnd, NodeError, Observer, ProposeError, Results, Vitals,
-};
+use oarlock_raftnode::requests::Results;
+use oarlock_raftnode::status::{Observer, Vitals};
+use oarlock_raftnode::{Applied, Config, NodeBuilder, NodeEnd, ProposeError};
 use parking_lot::Mutex;
 
-use crate::support::{Journal, PATIENCE, TestCluster, config, wait_for};
+use crate::support::{Journal, TestCluster, WAIT_TIMEOUT, config, wait_for};
 
 fn shared() -> Config {
     config().shared_passes(true)
@@ -50,7 +51,7 @@ fn observed(config: Config) -> (TestCluster, Arc<Roles>) {
     (node.handle, node.journal) = (Some(handle), journal);
     let leader = cluster.ids()[1];
     cluster.elect(leader);
-    // A member that still applies the founding changes ignores a transfer, and without ticks it is not asked again.
+    // A member that still applies the bootstrap changes ignores a transfer, and without ticks it is not asked again.
     cluster.handle(leader).propose("first").wait().expect("applied");
     cluster.settle(1);
     (cluster, roles)
@@ -115,11 +116,12 @@ fn callers_and_the_node_thread_take_turns_and_every_read_sees_its_write() {
         let results: Arc<dyn Results<usize>> = Arc::new(ToChannel(sender));
         for _ in 0..WRITES {
             cluster.handle(writer).propose_many([(0, "line".into())], &results);
-            let lines = answers.recv_timeout(PATIENCE).expect("an answer").expect("applied");
+            let lines = answers.recv_timeout(WAIT_TIMEOUT).expect("an answer").expect("applied");
             cluster.handle(reader).read_index().wait().expect("confirmed");
             assert!(cluster.nodes[&reader].journal.lines.lock().len() >= lines, "a stale read");
         }
     };
+
     let ids = cluster.ids();
     write_and_read(ids[0], ids[1]); // alone, a caller runs the loop too
     thread::scope(|scope| {

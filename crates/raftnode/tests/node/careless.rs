@@ -4,17 +4,24 @@ use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, IoSlice, IoSliceMu
 use std::sync::Arc;
 use std::time::Duration;
 
-use oarlock_raftnode::bootstrap::{Boot, boot, found_from_backup, found_from_state};
+use assert_matches::assert_matches;
+use oarlock_raftnode::apply::Step;
+use oarlock_raftnode::bootstrap::{
+    Boot, BootError, boot, bootstrap_from_backup, bootstrap_from_state,
+};
+use oarlock_raftnode::error::{NodeError, StartError, WaitError};
 use oarlock_raftnode::membership::Change;
+use oarlock_raftnode::storage::{
+    LogStore, MemSnapshots, MemStore, SnapshotError, SnapshotSink, SnapshotSource, SnapshotStore,
+};
 use oarlock_raftnode::transport::{Identity, MemNetwork};
 use oarlock_raftnode::{
-    ApplyError, Committed, Levels, LogStore, MemSnapshots, MemStore, NodeBuilder, NodeError,
-    NodeHandle, RestoreError, SnapshotError, SnapshotId, SnapshotSink, SnapshotSource,
-    SnapshotStore, SnapshotView, StartError, StateMachine, Step, WaitError,
+    ApplyError, Committed, Levels, NodeBuilder, NodeHandle, RestoreError, SnapshotId, SnapshotView,
+    StateMachine,
 };
 use parking_lot::Mutex;
 
-use crate::support::{PATIENCE, config, founders, lines, member, take_snapshot, wait_for};
+use crate::support::{WAIT_TIMEOUT, config, founders, member, take_snapshot, wait_for};
 
 const ROWS: usize = 100;
 const ROW: &str = "one more row\n";
@@ -173,11 +180,11 @@ struct Site {
 }
 
 impl Site {
-    /// A sole member that was founded from a backup of `ROWS` rows, and has not started yet.
+    /// A sole member that was bootstrapped from a backup of `ROWS` rows, and has not started yet.
     fn from_backup() -> Self {
         let mut site = Self::default();
         let mut backup = Table { rows: ROWS, applied: 0 };
-        found_from_backup(&mut site.log, &site.store, 1, &founders(1), &mut backup)
+        bootstrap_from_backup(&mut site.log, &site.store, 1, &founders(1), &mut backup)
             .expect("founded");
         site
     }
@@ -317,15 +324,17 @@ fn an_apply_loop_that_swallows_a_failed_read_gets_the_snapshot_again() {
         let applied = site.database.applied_index();
         let (node, mut queue) =
             builder.start_handoff::<(), _>(applied, |_| Ok(transport)).expect("it starts");
+
         let mut apply = queue.recv().expect("the first steps");
         while let Some(step) = apply.step() {
             if let Step::Snapshot { id, mut content } = step {
                 site.database.restore(id, &mut content).expect("it returns no error");
             }
         }
+
         apply.done();
         if is_first {
-            assert!(queue.recv_timeout(PATIENCE).is_none(), "O58: the loop goes on");
+            assert!(queue.recv_timeout(WAIT_TIMEOUT).is_none(), "O58: the loop goes on");
             wait_for("the failure", || node.end()?.error().map(drop));
         }
         drop(queue);
@@ -344,14 +353,14 @@ fn the_end_of_the_first_restore_leaves_the_record_of_a_later_one() {
         let node = site.start(&network, how).expect("it starts");
         how = &Boot::Restart;
         site.rows_after_read(&node);
-        let index = node.snapshot_now(PATIENCE).wait().expect("taken");
+        let index = node.snapshot_now(WAIT_TIMEOUT).wait().expect("taken");
         drop(node);
         (site.log.state().ok()?.last_index == index).then_some(())
     });
     for _ in 0..10 {
         leader.propose("row").wait().expect("applied");
     }
-    let later = leader.snapshot_now(PATIENCE).wait().expect("taken");
+    let later = leader.snapshot_now(WAIT_TIMEOUT).wait().expect("taken");
 
     // The loop is still at the snapshot of its start when the leader's arrives.
     let (builder, identity) = site.builder(&Boot::Restart);
@@ -364,7 +373,11 @@ fn the_end_of_the_first_restore_leaves_the_record_of_a_later_one() {
     let mut first = queue.recv().expect("the first steps");
     let marked = || Some(site.log.state().ok()?.snapshot?.index);
     wait_for("the leader's snapshot", || marked().filter(|index| *index == later));
-    while first.step().is_some() {}
+    while let Some(step) = first.step() {
+        if let Step::Snapshot { content, .. } = step {
+            io::read_to_string(content).expect("whole");
+        }
+    }
     first.done();
 
     // The node stops during the later restore.
@@ -389,7 +402,8 @@ impl SnapshotView for Vectored {
 #[test]
 fn vectored_calls_move_all_their_slices() {
     let mut site = Site::default();
-    found_from_backup(&mut site.log, &site.store, 1, &founders(1), &mut Vectored).expect("founded");
+    bootstrap_from_backup(&mut site.log, &site.store, 1, &founders(1), &mut Vectored)
+        .expect("founded");
 
     // The first start restores the backup, and the second the snapshot that the first has taken.
     for _ in 0..2 {
@@ -408,7 +422,7 @@ fn vectored_calls_move_all_their_slices() {
         let mut election = queue.recv().expect("the entry of the election");
         while election.step().is_some() {}
         election.done();
-        let taken = node.snapshot_now(PATIENCE);
+        let taken = node.snapshot_now(WAIT_TIMEOUT);
         take_snapshot(&mut queue, Vectored);
         taken.wait().expect("taken");
         drop(queue);
@@ -416,18 +430,22 @@ fn vectored_calls_move_all_their_slices() {
 }
 
 #[test]
-fn only_a_restore_that_leaves_bytes_unread_gets_a_warning() {
-    lines::record();
-    let warnings = |rows: usize| lines::with(&[&format!("left {} bytes", rows * ROW.len())]).len();
+fn a_restore_that_leaves_bytes_unread_is_refused_and_repeated() {
+    // `lines` repeats an interrupted read.
+    let mut site = Site::from_backup();
+    site.fail_once(ErrorKind::Interrupted);
+    let node = site.restart_alone().expect("the error is not lasting");
+    assert_eq!(site.rows_after_read(&node), ROWS);
 
-    // `lines` repeats an interrupted read, and gives up after one that has timed out.
-    for (kind, rows) in [(ErrorKind::Interrupted, ROWS), (ErrorKind::TimedOut, 1)] {
-        let mut site = Site::from_backup();
-        site.fail_once(kind);
-        let node = site.restart_alone().expect("the error is not lasting");
-        assert_eq!(site.rows_after_read(&node), rows);
-    }
-    assert_eq!((warnings(0), warnings(ROWS - 1)), (0, 1));
+    // It gives up after a read that has timed out, and commits one row under the snapshot's index.
+    let mut site = Site::from_backup();
+    site.fail_once(ErrorKind::TimedOut);
+    let refused = site.restart_alone().expect_err("O58: it serves a part of the state");
+    let unread = format!("left {} bytes", (ROWS - 1) * ROW.len());
+    assert!(format!("{refused:?}").contains(&unread), "{refused:?}");
+
+    let node = site.restart_alone().expect("the snapshot is intact");
+    assert_eq!(site.rows_after_read(&node), ROWS);
 }
 
 #[test]
@@ -442,15 +460,16 @@ fn a_snapshot_whose_view_swallows_a_failed_write_is_not_kept() {
     }
     let mut site = Site::default();
     site.fail_once(ErrorKind::StorageFull);
-    let founded = found_from_state(&mut site.log, &site.store, 1, &founders(1), Some(&mut Deaf));
-    assert!(founded.is_err(), "O58: a cluster begins with a part of its state");
+    let bootstrapped =
+        bootstrap_from_state(&mut site.log, &site.store, 1, &founders(1), Some(&mut Deaf));
+    assert!(bootstrapped.is_err(), "O58: a cluster begins with a part of its state");
 
     site.fail_once(ErrorKind::StorageFull);
     let (builder, identity) = site.builder(&Boot::New { id: 1, cluster: founders(1) });
     let transport = Arc::new(MemNetwork::new(1).endpoint(identity));
     let (node, mut queue) =
         builder.start_handoff::<(), _>(0, |_| Ok(transport)).expect("it starts");
-    let taken = node.snapshot_now(PATIENCE);
+    let taken = node.snapshot_now(WAIT_TIMEOUT);
     take_snapshot(&mut queue, Deaf);
     assert_eq!(taken.wait(), Err(WaitError::SnapshotFailed), "O58");
     drop(queue);
@@ -459,7 +478,7 @@ fn a_snapshot_whose_view_swallows_a_failed_write_is_not_kept() {
 #[test]
 fn a_backup_fails_if_its_view_swallows_a_failed_write() {
     let node = Site::from_backup().restart_alone().expect("it starts");
-    let mut backup = node.backup(PATIENCE).wait().expect("taken");
+    let mut backup = node.backup(WAIT_TIMEOUT).wait().expect("taken");
     let written = backup.write_to(&mut &mut [0; ROW.len()][..]);
     assert_eq!(written.map_err(|error| error.kind()), Err(ErrorKind::WriteZero), "O58");
     backup.write_to(&mut Vec::new()).expect("another attempt");
@@ -482,7 +501,7 @@ fn a_backup_that_is_used_up_fails() {
     let (node, mut queue) =
         builder.start_handoff::<(), _>(0, |_| Ok(transport)).expect("it starts");
     for content in ["", ROW] {
-        let backup = node.backup(PATIENCE);
+        let backup = node.backup(WAIT_TIMEOUT);
         take_snapshot(&mut queue, OneShot(content.as_bytes()));
         let mut backup = backup.wait().expect("taken");
         backup.write_to(&mut io::sink()).expect("the first copy");
@@ -492,16 +511,13 @@ fn a_backup_that_is_used_up_fails() {
 }
 
 #[test]
-fn an_empty_backup_gets_a_warning() {
-    lines::record();
-    for (id, content) in [(7, ""), (8, ROW)] {
-        let mut site = Site::default();
-        let mut backup = Vec::from(content);
-        found_from_backup(&mut site.log, &site.store, id, &founders(8), &mut backup)
-            .expect("founded");
-        let warnings = lines::with(&[&format!("member {id} "), "backup is empty"]);
-        assert_eq!(warnings.len(), usize::from(content.is_empty()));
-    }
+fn an_empty_backup_is_refused_before_anything_is_stored() {
+    let mut site = Site::default();
+    let mut found = |content: &str| {
+        bootstrap_from_backup(&mut site.log, &site.store, 1, &founders(1), &mut Vec::from(content))
+    };
+    assert_matches!(found(""), Err(BootError::EmptyBackup), "M3");
+    found(ROW).expect("nothing was stored");
 }
 
 #[cfg(feature = "wal")]
@@ -509,7 +525,6 @@ mod setup {
     use std::path::Path;
     use std::sync::mpsc::channel;
 
-    use oarlock_raftnode::bootstrap::BootError;
     use oarlock_raftnode::{BackupFile, NodeSetup, SetupError};
 
     use super::*;
@@ -521,6 +536,16 @@ mod setup {
         NodeSetup::new(dir, URLS[0]).listen("127.0.0.1:0").founding_delay(Duration::ZERO)
     }
 
+    /// Is never empty, also when its reader is used up.
+    struct AfterARow(OneShot);
+
+    impl SnapshotView for AfterARow {
+        fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
+            to.write_all(ROW.as_bytes())?;
+            self.0.write_to(to)
+        }
+    }
+
     #[test]
     fn a_backup_that_can_be_read_only_once_is_refused() {
         let dir = tempfile::tempdir().expect("a directory");
@@ -529,7 +554,11 @@ mod setup {
         };
         let refused = restore(&mut OneShot(ROW.as_bytes()));
         let Err(SetupError::Boot { source, .. }) = &refused else { panic!("M3: {refused:?}") };
-        assert!(matches!(**source, BootError::BackupChanges), "{source}");
+        assert_matches!(**source, BootError::EmptyBackup, "at its second pass");
+
+        let refused = restore(&mut AfterARow(OneShot(ROW.as_bytes())));
+        let Err(SetupError::Boot { source, .. }) = &refused else { panic!("M3: {refused:?}") };
+        assert_matches!(**source, BootError::BackupChanges);
 
         let path = dir.path().join("backup");
         std::fs::write(&path, ROW).expect("written");
@@ -552,4 +581,13 @@ mod setup {
         setup.found(&URLS, Database::default()).expect("it starts");
         assert_eq!(Vec::from_iter(calls.try_iter()), [1, 2]);
     }
+}
+
+/// A wrapper that forwards only the wish for batches would have commands answered that its database never commits.
+#[test]
+fn only_a_state_in_memory_may_leave_out_the_end_of_a_batch() {
+    Database::default().end_batch(1).expect_err("O34: nothing was committed");
+    Database { is_undeclared: true, ..Database::default() }
+        .end_batch(1)
+        .expect("nothing to commit");
 }

@@ -8,13 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::Change;
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::{MemNetwork, Transport};
 use oarlock_raftnode::{
-    ApplyError, Committed, Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle, RestoreError,
-    SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Committed, Config, NodeBuilder, NodeHandle, RestoreError, SnapshotId, SnapshotView,
+    StateMachine,
 };
 
-use crate::support::{self, PATIENCE, TestCluster, config, lines, member, wait_for};
+use crate::support::{self, TestCluster, WAIT_TIMEOUT, config, lines, member, wait_for};
 
 /// The leader's disk is slow, so the snapshot's file is complete long before its mark is durable.
 #[test]
@@ -103,7 +104,7 @@ fn a_snapshot_that_the_leader_cannot_read_is_written_again() {
     let (away, _) = cluster.leave_behind(60);
     for node in cluster.nodes.values().filter(|node| node.id != away) {
         let index = node.handle().read_index().wait().expect("two of three");
-        node.handle().compact_log(index, PATIENCE).wait().expect("compacted");
+        node.handle().compact_log(index, WAIT_TIMEOUT).wait().expect("compacted");
         for id in node.snapshots.ids() {
             node.snapshots.lose(id);
         }
@@ -130,6 +131,7 @@ fn a_follower_that_comes_back_under_load_is_sent_each_entry_once() {
     }
     cluster.settle(11);
     let away = cluster.follower();
+
     cluster.stop(away);
     for n in 10..30 {
         cluster.handle(leader).propose(value(n)).wait().expect("two of three");
@@ -137,6 +139,7 @@ fn a_follower_that_comes_back_under_load_is_sent_each_entry_once() {
     let sent = || spy.inner.stats().peers.get(&away).map_or(0, |peer| peer.sent_bytes);
     let before = sent();
     cluster.restart(away);
+
     for n in 30..50 {
         cluster.handle(leader).propose(value(n)).wait().expect("two of three");
         std::thread::sleep(Duration::from_millis(50));
@@ -174,6 +177,10 @@ impl StateMachine for Register {
         *self.0.lock().map_err(|_| "poisoned")? = value.into();
         Ok(())
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 fn lone(config: Config) -> NodeHandle<()> {
@@ -184,7 +191,7 @@ fn lone(config: Config) -> NodeHandle<()> {
     let node = NodeBuilder::new(config, recovered, Box::new(store), snapshots)
         .start(Register::default(), |_| Ok(transport))
         .expect("it starts");
-    node.until_leader(PATIENCE).wait().expect("it leads");
+    node.until_leader(WAIT_TIMEOUT).wait().expect("it leads");
     node
 }
 

@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 
 use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, Unwelcome, boot};
+use oarlock_raftnode::error::{ChangeMembersError, NodeError, TransferError};
 use oarlock_raftnode::membership::{Change, ChangeError, Cluster};
+use oarlock_raftnode::status::{Observer, PeerStatus, Role};
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::{Identity, MemNetwork, QUERY_MEMBERS};
-use oarlock_raftnode::{
-    Bytes, ChangeMembersError, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError, Observer,
-    PeerStatus, ProposeError, ReadError, Role, TransferError,
-};
+use oarlock_raftnode::{Bytes, NodeBuilder, NodeEnd, ProposeError, ReadError};
 
 use crate::support::{
-    self, HOUR, Journal, PATIENCE, TestCluster, config, config_without_elections, member, returns,
-    wait_for,
+    self, HOUR, Journal, TestCluster, WAIT_TIMEOUT, config, config_without_elections, member,
+    returns, wait_for,
 };
 use crate::virtual_time::{VirtualCluster, answer};
 
@@ -123,7 +123,7 @@ fn without_a_majority_requests_end_at_their_deadline() {
     let deadline = Instant::now() + Duration::from_millis(200);
     let propose = cluster.handle(leader).propose_by("lost", deadline);
     let read = cluster.handle(leader).read_index_by(deadline);
-    assert_eq!(propose.wait_timeout(PATIENCE).expect("it ends"), Err(ProposeError::NoLeader));
+    assert_eq!(propose.wait_timeout(WAIT_TIMEOUT).expect("it ends"), Err(ProposeError::NoLeader));
     assert_matches!(read.wait(), Err(ReadError::NoLeader | ReadError::TimedOut));
 }
 
@@ -265,36 +265,37 @@ fn a_graceful_stop_hands_over_to_another_if_the_first_does_not_answer() {
     cluster.elect(leader);
     cluster.handle(leader).propose("a").wait().expect("applied");
     cluster.settle(1);
+
     // The leader prefers the lowest id only among equal logs, so no entry or acknowledgement may be under way.
     wait_for("all members to publish, and to acknowledge that", || {
         let report = cluster.network.query(leader, QUERY_MEMBERS, Bytes::new())?;
         let report = Cluster::decode(&report).expect("a cluster");
         let status = cluster.handle(leader).status();
         let is_done = |peer: &PeerStatus| {
-            report.birth(peer.id).is_some() && peer.matched == status.last_index
+            report.directory_id(peer.id).is_some() && peer.matched == status.last_index
         };
         status.peers.iter().all(is_done).then_some(())
     });
     let first = cluster.ids()[1];
+
     cluster.handle(first).pause();
-    let (patience, began) = (2 * PATIENCE, Instant::now());
+    let (max_wait, began) = (2 * WAIT_TIMEOUT, Instant::now());
     let node = cluster.nodes.get_mut(&leader).expect("a member");
-    node.handle.take().expect("it runs").shutdown_gracefully(patience);
-    assert!(began.elapsed() < PATIENCE, "it waited in vain: {:?}", began.elapsed());
+    node.handle.take().expect("it runs").shutdown_gracefully(max_wait);
+    assert!(began.elapsed() < WAIT_TIMEOUT, "it waited in vain: {:?}", began.elapsed());
     assert_ne!(cluster.leader(), first);
 }
 
 #[test]
-#[expect(deprecated, reason = "tests released methods")]
 fn a_second_stop_returns_at_once() {
     let cluster = TestCluster::new(1, config());
     let handle = cluster.handle(cluster.leader()).clone();
     assert_matches!(handle.shutdown(), NodeEnd::Stopped);
     let (again, ended) = (handle.clone(), std::sync::mpsc::channel());
     std::thread::spawn(move || ended.0.send(again.shutdown()));
-    let end = ended.1.recv_timeout(PATIENCE).expect("the second stop hangs");
+    let end = ended.1.recv_timeout(WAIT_TIMEOUT).expect("the second stop hangs");
     assert_matches!(end, NodeEnd::Stopped);
-    assert_matches!(handle.wait_end(), NodeEnd::Stopped);
+    assert_matches!(handle.until_end().wait(), Ok(NodeEnd::Stopped));
     assert_eq!(handle.propose("late").wait(), Err(ProposeError::Stopped));
     assert_eq!(handle.read_index().wait(), Err(ReadError::Stopped));
 }
@@ -306,7 +307,7 @@ fn a_failed_sync_ends_the_node_with_a_typed_error() {
         let leader = cluster.leader();
         cluster.handle(leader).propose("fine").wait().expect("applied");
         cluster.nodes[&leader].store.fail_next_sync();
-        let lost = cluster.handle(leader).propose("lost").wait_timeout(PATIENCE);
+        let lost = cluster.handle(leader).propose("lost").wait_timeout(WAIT_TIMEOUT);
         let lost = lost.expect("it resolves");
         // With three members the others may commit the entry, and the failing member may still learn that.
         assert!(count == 3 || lost.is_err(), "acknowledged without a sync");
@@ -341,6 +342,7 @@ fn a_panic_while_a_node_ends_is_an_end_too() {
             panic!("asked to panic");
         }
     }
+
     let cluster = TestCluster::new(1, config());
     let member = cluster.cluster.members().next().expect("one").clone();
     let mut store = MemStore::new();
@@ -352,10 +354,11 @@ fn a_panic_while_a_node_ends_is_an_end_too() {
         .observer(Arc::new(Panics))
         .start(Journal::default(), |_| Ok(transport))
         .expect("it starts");
+
     let waiting = node.read_index();
     let end = node.shutdown();
     assert_matches!(end.error(), Some(NodeError::Panicked { thread: "oarlock-node", .. }));
-    assert!(waiting.wait_timeout(PATIENCE).is_ok(), "nobody waits for ever");
+    assert!(waiting.wait_timeout(WAIT_TIMEOUT).is_ok(), "nobody waits for ever");
 }
 
 #[test]
@@ -409,7 +412,8 @@ fn a_wiped_disk_under_the_old_id_takes_no_part_and_says_so() {
     }
     cluster.settle(10);
     let wiped = cluster.follower();
-    // The other members recognise this one by its published birth id, under any leader.
+
+    // The other members recognise this one by its published directory id, under any leader.
     cluster.handle(wiped).publish("m", Vec::new()).wait().expect("published");
     cluster.handle(leader).propose("last").wait().expect("applied");
     cluster.settle(11);
@@ -421,9 +425,11 @@ fn a_wiped_disk_under_the_old_id_takes_no_part_and_says_so() {
     let end = wait_for("the wiped member to end", || cluster.handle(wiped).end());
     let lost = NodeError::Unwelcome(Unwelcome::AlreadyBootstrapped { id });
     assert_eq!(end.error().map(ToString::to_string), Some(lost.to_string()));
+
     let status = cluster.handle(wiped).status();
     assert!(status.applied <= 3, "it was fed with {} entries", status.applied);
     assert_eq!(cluster.nodes[&wiped].lines().len(), 0);
+
     cluster.handle(leader).propose("the others go on").wait().expect("applied");
     let status = cluster.handle(leader).status();
     let well = status.links.iter().find(|link| link.id != wiped).expect("the third");
@@ -448,16 +454,15 @@ fn paused_is_cut_off_and_resumed_is_back() {
 }
 
 #[test]
-#[expect(deprecated, reason = "tests released methods")]
 fn with_an_inert_ticker_time_passes_only_by_request() {
     let cluster = TestCluster::new(1, config().heartbeat_interval(Duration::ZERO));
     let id = cluster.ids()[0];
-    assert_eq!(cluster.handle(id).wait_leader(Duration::from_millis(100)), None);
+    assert_eq!(cluster.handle(id).until_leader(Duration::from_millis(100)).wait().ok(), None);
     wait_for("the founding entries to be applied", || {
         (cluster.handle(id).vitals().applied > 0).then_some(())
     });
     cluster.handle(id).advance_ticks(1);
-    assert_eq!(cluster.handle(id).wait_leader(PATIENCE), Some(id));
+    assert_eq!(cluster.handle(id).until_leader(WAIT_TIMEOUT).wait(), Ok(id));
     cluster.handle(id).propose("a").wait().expect("applied");
 }
 
@@ -485,6 +490,7 @@ fn what_is_too_much_is_refused_at_once() {
     cluster.members[1].is_cut_off.set(true);
     cluster.advance(3 * config.election_timeout());
     assert_eq!(node.leader(), 0);
+
     let timeout = Duration::from_millis(300);
     let mut pending = Vec::new();
     for _ in 0..20 {
@@ -492,6 +498,7 @@ fn what_is_too_much_is_refused_at_once() {
         cluster.run();
     }
     assert!(pending[4..].iter().all(oarlock_raftnode::Pending::is_ready), "a refusal waits");
+
     cluster.advance(timeout);
     let results: Vec<_> = pending.into_iter().map(answer).collect();
     let busy = |result: &&Result<_, ProposeError>| matches!(result, Err(ProposeError::Busy(_)));
@@ -534,7 +541,7 @@ fn a_removed_survivor_can_be_rescued_and_goes_on_alone() {
     let (store, snapshots) =
         (cluster.nodes[&survivor].store.crash(), cluster.nodes[&survivor].snapshots.clone());
     cluster.nodes.clear();
-    let rescue = Standalone { tail: UncommittedTail::Keep, keep_cluster_id: false, again: false };
+    let rescue = Standalone::new(UncommittedTail::Keep);
     cluster.boot(survivor, store, snapshots, &Boot::Standalone(rescue));
 
     for _ in 0..2 {
@@ -591,9 +598,11 @@ fn a_snapshot_that_could_not_be_written_is_tried_again_on_an_idle_cluster() {
 #[test]
 fn the_window_of_a_removed_member_is_closed() {
     use oarlock_raftnode::membership::ProposalId;
-    use oarlock_raftnode::{SnapshotHead, SnapshotStore, Verdict};
+    use oarlock_raftnode::storage::{SnapshotHead, SnapshotStore};
+    use oarlock_raftnode::wire::Verdict;
     let cluster = TestCluster::new(3, config().snapshot_count(5));
     let (leader, removed) = (cluster.leader(), cluster.follower());
+
     cluster.handle(removed).propose("its own").wait().expect("applied");
     cluster.handle(leader).change_members(Change::Remove(removed)).wait().expect("removed");
     for n in 0..20 {
@@ -605,6 +614,7 @@ fn the_window_of_a_removed_member_is_closed() {
         let mut source = cluster.nodes[&leader].snapshots.open(id).ok()?;
         SnapshotHead::read_from(&mut source.content).ok()
     });
+
     let late = |origin| ProposalId { origin, incarnation: 1, sequence: 5000 };
     let mut window = head.window;
     assert_eq!(window.accept(late(removed)), Verdict::Stale);
@@ -672,7 +682,7 @@ fn a_node_that_has_ended_says_how_it_was_then() {
     let before = handle.status();
     let applied = handle.propose("later").wait().expect("applied").index;
     handle
-        .until_applied(applied, support::PATIENCE)
+        .until_applied(applied, support::WAIT_TIMEOUT)
         .wait()
         .expect("it is reported after the answer");
 
@@ -685,15 +695,14 @@ fn a_node_that_has_ended_says_how_it_was_then() {
 
 /// Callers pass `Duration::MAX` to wait without a bound.
 #[test]
-#[expect(deprecated, reason = "tests released methods")]
-fn an_endless_patience_is_no_panic() {
+fn an_endless_timeout_is_no_panic() {
     let endless = Duration::MAX;
     let mut cluster = TestCluster::new(1, config().request_timeout(endless).stop_timeout(endless));
     let id = cluster.leader();
     let handle = cluster.handle(id).clone();
-    assert_eq!(handle.wait_leader(endless), Some(id));
+    assert_eq!(handle.until_leader(endless).wait(), Ok(id));
     let index = handle.propose("one").wait_timeout(endless).expect("in time").expect("it leads");
-    assert!(handle.wait_applied(index.index, endless));
+    handle.until_applied(index.index, endless).wait().expect("it is applied");
     handle.read_index().wait().expect("it leads");
     assert_matches!(handle.shutdown_gracefully(endless), NodeEnd::Stopped);
     cluster.stop(id);

@@ -4,10 +4,11 @@ use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oarlock_raftnode::apply::Fingerprint;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::{
-    ApplyError, Committed, Config, Fingerprint, NodeBuilder, NodeHandle, RestoreError, SnapshotId,
-    SnapshotView, StateMachine,
+    ApplyError, Committed, Config, NodeBuilder, NodeHandle, RestoreError, SnapshotId, SnapshotView,
+    StateMachine,
 };
 use parking_lot::Mutex;
 
@@ -45,6 +46,10 @@ impl StateMachine for AnswersLast {
             wait_for("the others", || own_node.lock().as_ref().is_none_or(is_last).then_some(()));
             fingerprint()
         }))
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.0.applied_index()
     }
 }
 

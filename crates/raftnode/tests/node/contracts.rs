@@ -5,14 +5,16 @@ use std::thread;
 use std::time::Duration;
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::error::NodeError;
 use oarlock_raftnode::raft::eraftpb::Entry;
+use oarlock_raftnode::storage::{LogBatch, LogStore, MemSnapshots, MemStore};
 use oarlock_raftnode::transport::{Identity, MemNetwork};
 use oarlock_raftnode::{
-    ApplyError, Committed, LogBatch, LogStore, MemSnapshots, MemStore, NodeBuilder, NodeError,
-    NodeHandle, RestoreError, SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Committed, NodeBuilder, NodeHandle, RestoreError, SnapshotId, SnapshotView,
+    StateMachine,
 };
 
-use crate::support::{self, PATIENCE, TestCluster, config, wait_for};
+use crate::support::{self, TestCluster, WAIT_TIMEOUT, config, wait_for};
 
 fn events(trace: &support::trace::Trace) -> Vec<String> {
     trace.events.lock().clone()
@@ -51,6 +53,7 @@ fn nothing_in_the_loop_waits_for_a_reader() {
     let stuck = node.propose("wait");
     wait_for("it to be committed", || (node.vitals().commit > before).then_some(()));
     let read = node.read_index();
+
     // The loop takes each proposal after the previous one, and the read no later than the first.
     for n in 0..3 {
         let before = node.vitals().commit;
@@ -61,6 +64,7 @@ fn nothing_in_the_loop_waits_for_a_reader() {
         });
     }
     assert!(!read.is_ready(), "it is answered when it is applied");
+
     drop(gate);
     stuck.wait().expect("applied");
     read.wait().expect("served");
@@ -75,6 +79,7 @@ fn no_write_is_answered_before_a_majority_has_synced() {
     let followers: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
     let traces: Vec<_> =
         followers.iter().map(|follower| cluster.spy_on(*follower, false).0).collect();
+
     cluster.settle(1);
     cluster.lead(leader);
     cluster.settle(1);
@@ -100,12 +105,14 @@ fn a_log_is_not_asked_again_after_a_failed_sync() {
         cluster.settle(0);
         cluster.lead(id);
         trace.fail_next_sync();
-        let lost = cluster.handle(id).propose("lost").wait_timeout(PATIENCE);
+        let lost = cluster.handle(id).propose("lost").wait_timeout(WAIT_TIMEOUT);
+
         // With three members the others may commit the entry, and this member may learn that.
         assert!(
             count == 3 || lost.is_ok_and(|outcome| outcome.is_err()),
             "acknowledged without a sync"
         );
+
         let handle = cluster.handle(id);
         let end = wait_for("the node to end", || handle.end());
         assert!(matches!(end.error(), Some(NodeError::Log(_))), "{end:?}");
@@ -130,6 +137,7 @@ fn a_node_stops_in_order() {
     wait_for("the write", || find(&events(&trace)[before..], |event| event.starts_with("append ")));
     let handle = cluster.handle(id).clone();
     let stopping = thread::spawn(move || handle.shutdown());
+
     thread::sleep(Duration::from_millis(50)); // lets the stop begin to wait for the disk
     trace.shut(false);
     stopping.join().expect("it does not panic");
@@ -139,7 +147,7 @@ fn a_node_stops_in_order() {
     let written = events.iter().rposition(|event| event == "sync").expect("it was written");
     let order = [written, stopped, closed, ended];
     assert!(order.is_sorted(), "not in order: {order:?} of {events:?}");
-    assert!(unsynced.wait_timeout(PATIENCE).is_ok(), "it resolves");
+    assert!(unsynced.wait_timeout(WAIT_TIMEOUT).is_ok(), "it resolves");
 }
 
 /// O26: the last entries before a snapshot stay in the log, for followers that lag a little.
@@ -227,6 +235,10 @@ fn what_is_applied_was_published_as_committed() {
         ) -> Result<(), RestoreError> {
             Err("not in this test".into())
         }
+
+        fn applied_index(&self) -> u64 {
+            0
+        }
     }
     let cluster = support::founders(1);
     let (mut store, snapshots) = (MemStore::new(), Arc::new(MemSnapshots::new()));
@@ -238,7 +250,7 @@ fn what_is_applied_was_published_as_committed() {
         .start(machine.clone(), |_| Ok(transport))
         .expect("it starts");
     assert!(machine.0.set(node.clone()).is_ok());
-    node.until_leader(PATIENCE).wait().expect("it leads");
+    node.until_leader(WAIT_TIMEOUT).wait().expect("it leads");
     for n in 0..50 {
         let applied = node.propose(format!("{n}")).wait().expect("applied");
         assert!(applied.output, "{} was applied before it was published", applied.index);

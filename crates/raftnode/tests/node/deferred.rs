@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use oarlock_raftnode::SnapshotStore;
+use oarlock_raftnode::storage::SnapshotStore;
 
-use crate::support::{HOUR, TestCluster, config, returns, wait_for};
+use crate::support::{HOUR, TestCluster, config, wait_for};
 use crate::virtual_time::{VirtualCluster, answer};
 
 /// Three members whose first tick comes after the test. Returns the cluster and its leader.
@@ -19,7 +19,6 @@ fn without_ticks() -> (TestCluster, u64) {
 
 /// The clock stands still, so a node that sleeps through the report of the apply loop is never woken.
 #[test]
-#[expect(deprecated, reason = "tests released methods")]
 fn the_end_of_a_slow_apply_reaches_reads_and_vitals_at_once() {
     let cluster = VirtualCluster::new(&config());
     let leader = &cluster.members[0];
@@ -49,11 +48,8 @@ fn the_end_of_a_slow_apply_reaches_reads_and_vitals_at_once() {
     finish_the_apply();
     assert_eq!(answer(applied), Ok(index));
 
-    let (index, node) = (hold_up_an_entry(), leader.node.clone());
-    let waiting = std::thread::spawn(move || node.wait_applied(index, HOUR));
-    std::thread::sleep(Duration::from_millis(50)); // so that the thread waits by now, most likely
+    let index = hold_up_an_entry();
     finish_the_apply();
-    assert!(returns("the applied index", move || waiting.join().expect("no panic")));
     let status = leader.node.request_status();
     cluster.run();
     assert_eq!(answer(status).expect("it runs").applied, index);

@@ -8,15 +8,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::{env, io, iter, thread};
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::error::Busy;
+use oarlock_raftnode::storage::{LogError, MemSnapshots, SnapshotFiles, SnapshotStore, WalOptions};
 use oarlock_raftnode::wal::testing::{Fault, Op, SimDisk};
 use oarlock_raftnode::wal::{Wal, snapshot};
-use oarlock_raftnode::{
-    Busy, LogError, MemSnapshots, NodeBuilder, NodeHandle, ProposeError, SnapshotFiles,
-    SnapshotStore, WalOptions,
-};
+use oarlock_raftnode::{NodeBuilder, NodeHandle, ProposeError};
 
 use crate::support::read_through::ReadThrough;
-use crate::support::{Journal, PATIENCE, TestCluster, config, lines, wait_for};
+use crate::support::{Journal, TestCluster, WAIT_TIMEOUT, config, lines, wait_for};
 
 const CHILD: &str = "OARLOCK_TEST_CHILD";
 const ENFILE: i32 = 23;
@@ -77,7 +76,7 @@ fn a_node_without_descriptors_refuses_writes_and_goes_on() {
             node.read_index().wait().expect("it runs");
             drop(taken);
             assert_eq!(wait_for("a write", || write(&node, &wal).ok()), first + done + 1);
-            wait_for("a snapshot", || node.snapshot_now(PATIENCE).wait().ok());
+            wait_for("a snapshot", || node.snapshot_now(WAIT_TIMEOUT).wait().ok());
         }
     });
 }
@@ -92,7 +91,7 @@ fn a_node_without_descriptors_releases_its_log() {
                 write(&node, &wal).expect("writes");
             }
             let taken = leave_free(free);
-            node.compact_log(wal.last_index(), PATIENCE).wait().expect("compacts");
+            node.compact_log(wal.last_index(), WAIT_TIMEOUT).wait().expect("compacts");
             wait_for("the release", || (wal.stats().released >= 3).then_some(()));
             write(&node, &wal).expect("it runs");
             drop(taken);
@@ -132,6 +131,7 @@ fn a_read_of_old_entries_waits_for_a_descriptor() {
         }
         log.entries(low, high, max_bytes)
     });
+
     cluster.boot_with(id, store, Box::new(log), MemSnapshots::new(), &Boot::Restart);
     cluster.settle(30);
     assert!(reads.load(Ordering::Relaxed) > 2);

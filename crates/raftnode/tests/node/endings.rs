@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::error::NodeError;
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::MemNetwork;
 use oarlock_raftnode::{
-    ApplyError, Committed, MemSnapshots, MemStore, NodeBuilder, NodeError, ReadError, RestoreError,
-    SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Committed, NodeBuilder, ReadError, RestoreError, SnapshotId, SnapshotView,
+    StateMachine,
 };
 
 use crate::support::{
-    HOUR, PATIENCE, TestCluster, config, config_without_elections, founders, wait_for,
+    HOUR, TestCluster, WAIT_TIMEOUT, config, config_without_elections, founders, wait_for,
 };
 use crate::virtual_time::{VirtualCluster, answer};
 
@@ -31,6 +33,10 @@ impl StateMachine for WithoutSnapshots {
 
     fn restore(&mut self, _: SnapshotId, _: &mut dyn Read) -> Result<(), RestoreError> {
         panic!("there is no snapshot")
+    }
+
+    fn applied_index(&self) -> u64 {
+        0
     }
 }
 
@@ -69,7 +75,7 @@ fn a_waiting_read_is_told_of_a_quarantine() {
     let read = cluster.handle(copied).read_index_by(Instant::now() + HOUR);
     drop(cluster.handle(copied).status()); // the node has taken the read
     cluster.network.heal();
-    assert_eq!(read.wait_timeout(PATIENCE).expect("it is told"), Err(ReadError::Quarantined));
+    assert_eq!(read.wait_timeout(WAIT_TIMEOUT).expect("it is told"), Err(ReadError::Quarantined));
 }
 
 #[test]

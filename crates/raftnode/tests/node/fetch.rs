@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 
 use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::Boot;
+use oarlock_raftnode::error::NodeError;
 use oarlock_raftnode::raft::eraftpb::Entry;
-use oarlock_raftnode::{
-    Applied, Config, LogError, LogReader, NodeEnd, NodeError, Pending, ProposeError, Role,
-};
+use oarlock_raftnode::status::Role;
+use oarlock_raftnode::storage::{LogError, LogReader};
+use oarlock_raftnode::{Applied, Config, NodeEnd, Pending, ProposeError};
 use parking_lot::{Condvar, Mutex};
 
 use crate::support::read_through::ReadThrough;
-use crate::support::{PATIENCE, TestCluster, config, wait_for};
+use crate::support::{TestCluster, WAIT_TIMEOUT, config, wait_for};
 
 /// Controls a log whose reads can be blocked, or made to fail.
 #[derive(Clone, Default)]
@@ -131,7 +132,7 @@ fn assert_keeps_leading(cluster: &TestCluster, leader: u64, cold: &Cold, mut eac
     let follower = cluster.ids()[2]; // this follower has all entries
     for _ in 0..ROUNDS {
         each();
-        let read = cluster.handle(follower).read_index_by(Instant::now() + PATIENCE).wait();
+        let read = cluster.handle(follower).read_index_by(Instant::now() + WAIT_TIMEOUT).wait();
         assert!(read.is_ok(), "{read:?}: the node thread waits for the cold log");
     }
     let vitals = cluster.handle(leader).vitals();
@@ -149,7 +150,7 @@ fn heartbeats_and_writes_go_on_while_the_log_is_read() {
     let mut written = 0;
     assert_keeps_leading(&cluster, leader, &cold, || {
         let pending = cluster.handle(leader).propose(format!("meanwhile {written}"));
-        let answer = pending.wait_timeout(PATIENCE);
+        let answer = pending.wait_timeout(WAIT_TIMEOUT);
         assert!(answer.is_ok_and(|answer| answer.is_ok()), "waits for the cold log");
         written += 1;
     });
@@ -162,7 +163,7 @@ fn heartbeats_and_writes_go_on_while_the_log_is_read() {
 fn a_member_that_starts_with_a_long_log_leads_while_it_is_read() {
     let cold = Cold::default();
 
-    // The member needs a snapshot. Otherwise it would have to apply the founding changes before it may campaign.
+    // The member needs a snapshot. Otherwise it would have to apply the bootstrap changes before it may campaign.
     let mut cluster = TestCluster::new(3, cold_config().snapshot_count(5));
     let (id, other) = (cluster.ids()[0], cluster.ids()[2]);
     cluster.elect(other);

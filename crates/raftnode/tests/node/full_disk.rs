@@ -3,9 +3,11 @@
 
 use std::sync::Arc;
 
+use oarlock_raftnode::ProposeError;
 use oarlock_raftnode::bootstrap::Boot;
+use oarlock_raftnode::error::Busy;
+use oarlock_raftnode::storage::{MemSnapshots, MemStore, WalOptions};
 use oarlock_raftnode::wal::testing::SimDisk;
-use oarlock_raftnode::{Busy, MemSnapshots, MemStore, ProposeError, WalOptions};
 
 use crate::support::{TestCluster, config, wait_for};
 

@@ -3,10 +3,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use oarlock_raftnode::{Config, ProposeError, WriteMode};
+use oarlock_raftnode::storage::WriteMode;
+use oarlock_raftnode::{Config, ProposeError};
 
 use crate::support::trace::Trace;
-use crate::support::{HOUR, PATIENCE, TestCluster, config, config_without_elections, wait_for};
+use crate::support::{HOUR, TestCluster, WAIT_TIMEOUT, config, config_without_elections, wait_for};
 
 /// A sync after which the leader waits longest for its callers.
 const SLOW: Duration = Duration::from_millis(160);
@@ -49,7 +50,7 @@ fn callers_that_come_back_share_a_sync_on_every_member() {
                 let stop = &stop;
                 scope.spawn(move || {
                     let began = Instant::now();
-                    while !stop.load(Ordering::Relaxed) && began.elapsed() < PATIENCE {
+                    while !stop.load(Ordering::Relaxed) && began.elapsed() < WAIT_TIMEOUT {
                         // The callers are so far apart that a leader that did not wait would send the first alone.
                         std::thread::sleep(caller * Duration::from_millis(1));
                         node.propose("x").wait().expect("applied");

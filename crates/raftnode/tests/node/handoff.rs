@@ -6,19 +6,25 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use assert_matches::assert_matches;
+use oarlock_raftnode::apply::{Apply, ApplyQueue, Step};
 use oarlock_raftnode::bootstrap::{Boot, boot};
-use oarlock_raftnode::membership::{Change, Cluster};
+use oarlock_raftnode::error::{NodeError, StartError};
+use oarlock_raftnode::membership::{Change, Cluster, Levels};
+use oarlock_raftnode::status::Role;
+use oarlock_raftnode::storage::{LogStore, MemSnapshots, MemStore};
 use oarlock_raftnode::transport::{Identity, MemNetwork};
-use oarlock_raftnode::{
-    Apply, ApplyQueue, Config, LogStore, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError,
-    NodeHandle, ReadError, Role, SnapshotView, StartError, Step,
-};
+use oarlock_raftnode::{Config, NodeBuilder, NodeEnd, NodeHandle, ReadError, SnapshotView};
 
 use crate::support::read_through::ReadThrough;
-use crate::support::{HOUR, PATIENCE, TestCluster, config, member, returns, wait_for};
+use crate::support::{HOUR, TestCluster, WAIT_TIMEOUT, member, returns, wait_for};
 
 /// The id of a member that is added to the running cluster.
 const JOINER: u64 = 77;
+
+/// The tests count entries, so no entry raises the levels.
+fn config() -> Config {
+    crate::support::config().max_levels(Levels::ZERO)
+}
 
 /// One member, its disk and its handoff.
 struct Lone {
@@ -153,7 +159,7 @@ fn what_was_proposed_is_pulled_answered_and_counted_as_applied_when_it_is_done()
 
     let answer = pending.wait().expect("applied");
     assert_eq!((answer.output.as_str(), answer.index), ("answered", applied));
-    assert!(lone.node.until_applied(applied, PATIENCE).wait().is_ok());
+    assert!(lone.node.until_applied(applied, WAIT_TIMEOUT).wait().is_ok());
 
     // A read waits for `done` as well.
     let (two, read) = (lone.node.propose("two"), lone.node.read_index());
@@ -354,7 +360,7 @@ fn an_election_with_a_long_log_reads_none_of_it_at_once() {
     largest.store(0, Ordering::Relaxed);
     let mut again = run(builder, id, disk, 0);
     let mut all = Seen::default();
-    // The member is elected once the founding changes are applied, when most of the log is not.
+    // The member is elected once the bootstrap changes are applied, when most of the log is not.
     wait_for("an election", || {
         if all.lines.is_empty() {
             all.take(again.queue.recv_timeout(Duration::from_millis(5))?);
@@ -389,7 +395,7 @@ fn no_snapshot_is_taken_of_a_state_whose_last_apply_was_left() {
         let mut lone = start(config(), disk(), 0);
         lone.node.campaign();
         let mut seen = Seen::default();
-        seen.take_to(&mut lone, 2); // the founding entry and the first of the term, so the members are known
+        seen.take_to(&mut lone, 2); // the bootstrap entry and the first of the term, so the members are known
 
         let _one = lone.node.propose("one");
         wait_for("the command", || {
@@ -413,10 +419,10 @@ fn no_snapshot_is_taken_of_a_state_whose_last_apply_was_left() {
 
         if how == 1 {
             // The only step was pulled and reported as done, so the snapshot is taken.
-            assert_eq!(written.recv_timeout(PATIENCE), Ok(()), "a snapshot of {state}");
+            assert_eq!(written.recv_timeout(WAIT_TIMEOUT), Ok(()), "a snapshot of {state}");
             stop(lone);
         } else {
-            let gone = written.recv_timeout(PATIENCE);
+            let gone = written.recv_timeout(WAIT_TIMEOUT);
             assert_eq!(gone, Err(RecvTimeoutError::Disconnected), "half of {state} was written");
         }
     }
@@ -470,7 +476,7 @@ fn a_stop_waits_until_the_loop_has_dropped_its_queue() {
     }
     let end = end.wait_timeout(Duration::from_millis(100)).expect_err("the loop still runs");
     drop(queue);
-    assert_matches!(end.wait_timeout(PATIENCE), Ok(Ok(NodeEnd::Stopped)));
+    assert_matches!(end.wait_timeout(WAIT_TIMEOUT), Ok(Ok(NodeEnd::Stopped)));
 }
 
 /// A restore with which a loop begins is watched like any other, though the node has handed over nothing yet.
@@ -503,7 +509,7 @@ fn a_first_restore_that_hangs_is_reported() {
 /// restore.
 #[test]
 fn no_read_is_answered_from_a_state_that_is_still_to_be_restored() {
-    let config = config().snapshot_count(1).request_timeout(PATIENCE);
+    let config = config().snapshot_count(1).request_timeout(WAIT_TIMEOUT);
     let mut cluster = TestCluster::new(3, config.clone());
     let leader = cluster.leader();
     for id in cluster.ids() {
@@ -530,7 +536,7 @@ fn no_read_is_answered_from_a_state_that_is_still_to_be_restored() {
         })
         .expect("it starts");
 
-    assert!(node.until_leader(PATIENCE).wait().is_ok());
+    assert!(node.until_leader(WAIT_TIMEOUT).wait().is_ok());
     let early = node.read_index_by(std::time::Instant::now() + Duration::from_secs(1)).wait();
     assert_eq!(early, Err(ReadError::TimedOut), "the loop has not even begun");
 
@@ -538,13 +544,14 @@ fn no_read_is_answered_from_a_state_that_is_still_to_be_restored() {
     let mut seen = Seen::default();
     let mut apply = queue.recv().expect("how it begins");
     assert!(node.until_applied(1, Duration::ZERO).wait().is_err(), "nothing is in the state");
-    assert_matches!(apply.step(), Some(Step::Snapshot { .. }));
+    let Some(Step::Snapshot { content, .. }) = apply.step() else { panic!("no snapshot") };
+    assert_eq!(std::io::read_to_string(content).expect("whole"), "written\n");
     assert!(!waits.is_ready());
 
     while apply.step().is_some() {}
     apply.done();
     let index = waits.wait().expect("it is restored");
-    assert!(node.until_applied(index, PATIENCE).wait().is_ok());
+    assert!(node.until_applied(index, WAIT_TIMEOUT).wait().is_ok());
     stop_while_pulling(&node, queue, &mut seen);
 }
 
@@ -563,7 +570,7 @@ fn no_snapshot_is_taken_of_a_state_that_is_still_to_be_restored() {
     let mut lone = start(config(), disk, 0);
     let (sender, written) = mpsc::channel();
     lone.queue.snapshot(Box::new(Written(sender)));
-    let gone = written.recv_timeout(PATIENCE);
+    let gone = written.recv_timeout(WAIT_TIMEOUT);
     assert_eq!(gone, Err(RecvTimeoutError::Disconnected), "an empty state was written");
     let disk = stop(lone);
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oarlock_raftnode::PeerState;
+use oarlock_raftnode::status::PeerState;
 
 use crate::support::{TestCluster, config_without_elections, wait_for};
 

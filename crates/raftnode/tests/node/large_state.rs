@@ -5,16 +5,17 @@ use std::sync::Arc;
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::{Change, Cluster};
+use oarlock_raftnode::storage::{MemStore, SnapshotFiles};
 use oarlock_raftnode::transport::MemNetwork;
 use oarlock_raftnode::{
-    ApplyError, Committed, Config, MemStore, NodeBuilder, NodeHandle, RestoreError, SnapshotFiles,
-    SnapshotId, SnapshotView, StateMachine,
+    ApplyError, Committed, Config, NodeBuilder, NodeHandle, RestoreError, SnapshotId, SnapshotView,
+    StateMachine,
 };
 use oarlock_wal::snapshot;
 use oarlock_wal::testing::{Op, SimDisk};
 use parking_lot::Mutex;
 
-use crate::support::{self, PATIENCE, config, member, wait_for};
+use crate::support::{self, WAIT_TIMEOUT, config, member, wait_for};
 
 const STATE: u64 = 16 << 20;
 const ENTRY: usize = 256 << 10;
@@ -54,6 +55,10 @@ impl StateMachine for Large {
     fn size(&self) -> u64 {
         STATE
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 /// A node, and the disk of its snapshots.
@@ -82,7 +87,7 @@ impl Running {
     fn founder(network: &MemNetwork, config: Config) -> Self {
         let how = Boot::New { id: 1, cluster: support::founders(1) };
         let founder = Self::start(network, &how, config.small_state_bytes(0));
-        founder.node.until_leader(PATIENCE).wait().expect("it leads");
+        founder.node.until_leader(WAIT_TIMEOUT).wait().expect("it leads");
         founder
     }
 
@@ -135,7 +140,7 @@ fn the_snapshot_for_a_new_member_begins_with_its_addition_and_is_written_in_a_hu
     let network = MemNetwork::new(1);
     let founder = Running::founder(&network, config());
     let index = founder.node.propose("first").wait().expect("applied").index;
-    founder.node.compact_log(index, PATIENCE).wait().expect("compacted");
+    founder.node.compact_log(index, WAIT_TIMEOUT).wait().expect("compacted");
     let paced = founder.syncs();
     assert!(paced > 4 * HURRIED_SYNCS, "{paced} syncs of a snapshot that no member waits for");
 
@@ -168,15 +173,15 @@ fn a_member_gives_up_its_own_snapshot_for_a_newer_one_of_the_leader() {
 
     learner.node.pause();
     let index = founder.node.propose("missed").wait().expect("applied").index;
-    founder.node.compact_log(index, PATIENCE).wait().expect("compacted");
+    founder.node.compact_log(index, WAIT_TIMEOUT).wait().expect("compacted");
     learner.node.resume();
     wait_for("the restore", || (learner.node.stats().snapshots_installed == 1).then_some(()));
     drop(closed);
 
     // The next snapshot begins only when the first one has ended.
     let index = founder.node.propose("later").wait().expect("applied").index;
-    assert!(learner.node.until_applied(index, PATIENCE).wait().is_ok());
-    learner.node.compact_log(index, PATIENCE).wait().expect("compacted");
+    assert!(learner.node.until_applied(index, WAIT_TIMEOUT).wait().is_ok());
+    learner.node.compact_log(index, WAIT_TIMEOUT).wait().expect("compacted");
     let stats = learner.node.stats();
     assert_eq!(
         (stats.snapshots_taken, stats.snapshots_failed),

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use oarlock_raftnode::bootstrap::{Boot, Recovered, Standalone, boot, found_from_backup};
+use oarlock_raftnode::bootstrap::{Boot, Recovered, Standalone, boot, bootstrap_from_backup};
+use oarlock_raftnode::error::{ChangeMembersError, StartError};
 use oarlock_raftnode::membership::{Change, ChangeError, UncommittedTail};
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::TcpTransport;
-use oarlock_raftnode::{
-    ChangeMembersError, Levels, MemSnapshots, MemStore, NodeBuilder, StartError, StateMachine,
-};
+use oarlock_raftnode::{Levels, NodeBuilder};
 
-use crate::support::{Journal, Node, PATIENCE, TestCluster, config, member, wait_for};
+use crate::support::{Journal, Node, TestCluster, WAIT_TIMEOUT, config, member, wait_for};
 
 type Disk = (MemStore, MemSnapshots);
 
@@ -22,7 +22,7 @@ fn prepare(count: usize) -> (TestCluster, Vec<u64>) {
 }
 
 fn limited(mut recovered: Recovered, limit: u64) -> Recovered {
-    recovered.cluster = recovered.cluster.with_max_learners(limit);
+    recovered.set_max_learners(limit);
     recovered
 }
 
@@ -34,7 +34,7 @@ fn run(cluster: &mut TestCluster, recovered: Recovered, (store, snapshots): Disk
     cluster.nodes.insert(id, Node { id, store, snapshots, journal, handle });
 }
 
-fn found(cluster: &mut TestCluster, id: u64, limit: u64) {
+fn bootstrap(cluster: &mut TestCluster, id: u64, limit: u64) {
     let (mut disk, how) = (Disk::default(), Boot::New { id, cluster: cluster.cluster.clone() });
     let recovered = boot(&mut disk.0, &disk.1, &how).expect("it boots");
     run(cluster, limited(recovered, limit), disk);
@@ -50,7 +50,7 @@ fn add_learners(cluster: &TestCluster, by: u64, ids: std::ops::Range<u64>) {
 /// A lone voter with the limit 3, and the learners 7 to 9.
 fn with_three_learners() -> (TestCluster, u64) {
     let (mut cluster, ids) = prepare(1);
-    found(&mut cluster, ids[0], 3);
+    bootstrap(&mut cluster, ids[0], 3);
     add_learners(&cluster, ids[0], 7..10);
     (cluster, ids[0])
 }
@@ -65,7 +65,7 @@ fn a_restart_keeps_the_limit_of_learners_and_refuses_another() {
     let (mut cluster, id) = with_three_learners();
     for has_snapshot in [false, true] {
         if has_snapshot {
-            cluster.handle(id).snapshot_now(PATIENCE).wait().expect("taken");
+            cluster.handle(id).snapshot_now(WAIT_TIMEOUT).wait().expect("taken");
         }
         cluster.crash(id);
         let Node { store, snapshots, .. } = &cluster.nodes[&id];
@@ -90,32 +90,32 @@ fn a_joiner_and_a_rescue_have_the_limit_of_their_cluster() {
     cluster.crash(id);
     let Node { store, snapshots, .. } = cluster.nodes.get_mut(&id).expect("a member");
     let rescue = Boot::Standalone(Standalone::new(UncommittedTail::Keep));
-    let plan = boot(store, snapshots, &rescue).expect("rescued").rescued.expect("a plan");
+    let plan = boot(store, snapshots, &rescue).expect("rescued").rescued.clone().expect("a plan");
     assert_eq!(Vec::from_iter(plan.removed), [7, 8, 9]);
 }
 
 #[test]
 fn a_peer_with_another_limit_of_learners_is_refused() {
     let (mut cluster, ids) = prepare(3);
-    found(&mut cluster, ids[0], 3);
-    found(&mut cluster, ids[1], 3);
+    bootstrap(&mut cluster, ids[0], 3);
+    bootstrap(&mut cluster, ids[1], 3);
     cluster.elect(ids[0]);
     assert_eq!(learners_after_a_write(&cluster, ids[0]), 0);
     cluster.settle(1);
-    found(&mut cluster, ids[2], 1);
+    bootstrap(&mut cluster, ids[2], 1);
     let end = wait_for("the odd one to end", || cluster.handle(ids[2]).end());
     let end = end.error().expect("a failure").to_string();
     assert!(end.contains("max_learners is 1 here, and 3 on"), "{end}");
     assert_eq!(cluster.nodes[&ids[2]].lines().len(), 0);
 }
 
-/// The snapshot of such a founding is written before the limit can be set.
+/// The snapshot of such a bootstrap is written before the limit can be set.
 #[test]
 fn the_snapshot_of_a_backup_does_not_reset_the_limit() {
     let (mut cluster, ids) = prepare(1);
-    let (mut disk, mut content) = (Disk::default(), Journal::default().snapshot().expect("a view"));
+    let (mut disk, mut content) = (Disk::default(), Vec::from("one line\n"));
     let recovered =
-        found_from_backup(&mut disk.0, &disk.1, ids[0], &cluster.cluster, &mut *content);
+        bootstrap_from_backup(&mut disk.0, &disk.1, ids[0], &cluster.cluster, &mut content);
     run(&mut cluster, limited(recovered.expect("founded"), 3), disk);
     add_learners(&cluster, ids[0], 7..8);
     cluster.join(&member(7));
@@ -143,6 +143,7 @@ fn members_with_different_limits_agree_because_the_entry_carries_one() {
     let [generous, strict] = cluster.ids()[..] else { panic!("two members") };
     cluster.handle(strict).reconfigure(config().max_learners(1)).expect("it may change");
     add_learners(&cluster, generous, 7..10);
+
     for (by, max) in [(generous, 3), (strict, 1)] {
         match cluster.handle(by).change_members(Change::AddLearner(member(10))).wait() {
             Err(ChangeMembersError::Refused(error)) => {
@@ -151,7 +152,8 @@ fn members_with_different_limits_agree_because_the_entry_carries_one() {
             other => panic!("beyond the limit of its proposer: {other:?}"),
         }
     }
-    cluster.config = config().max_levels(Levels::ALL);
+
+    cluster.config = config();
     cluster.crash(generous);
     cluster.restart(generous);
     cluster.join(&member(9));

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use oarlock_raftnode::{ConfigError, Role, StartError};
+use oarlock_raftnode::error::{ConfigError, StartError};
+use oarlock_raftnode::status::Role;
 
 use crate::support::{TestCluster, config, wait_for};
 

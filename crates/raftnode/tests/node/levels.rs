@@ -4,19 +4,22 @@ use std::io::{Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+use oarlock_raftnode::apply::{ApplyQueue, Step};
 use oarlock_raftnode::bootstrap::{Boot, BootError, Standalone, boot};
+use oarlock_raftnode::error::StartError;
 use oarlock_raftnode::levels::LIBRARY;
 use oarlock_raftnode::membership::{Cluster, UncommittedTail};
 use oarlock_raftnode::raft::eraftpb::{EntryType, HardState};
+use oarlock_raftnode::storage::{LogBatch, LogStore, MemSnapshots, MemStore, convert};
 use oarlock_raftnode::transport::MemNetwork;
+use oarlock_raftnode::wire::Payload;
 use oarlock_raftnode::{
-    ApplyError, ApplyQueue, Committed, Config, Levels, LogBatch, LogStore, MemSnapshots, MemStore,
-    NodeBuilder, NodeHandle, Payload, RestoreError, SnapshotId, SnapshotView, StartError,
-    StateMachine, Step, convert,
+    ApplyError, Committed, Config, Levels, NodeBuilder, NodeHandle, RestoreError, SnapshotId,
+    SnapshotView, StateMachine,
 };
 use parking_lot::Mutex;
 
-use crate::support::{self, PATIENCE, wait_for};
+use crate::support::{self, WAIT_TIMEOUT, wait_for};
 
 /// A state machine that reads up to a given level, and records its calls.
 #[derive(Clone, Default)]
@@ -65,6 +68,10 @@ impl StateMachine for RecordingMachine {
         std::io::copy(content, &mut std::io::sink())?;
         self.note("restored");
         Ok(())
+    }
+
+    fn applied_index(&self) -> u64 {
+        0
     }
 }
 
@@ -128,13 +135,14 @@ impl Member {
     }
 }
 
-/// Founds a cluster, each member with a machine that reads up to its level.
-fn found(cluster: &Cluster, reads: &[u32], network: &MemNetwork) -> Vec<Member> {
+/// Bootstraps a cluster, each member with a machine that reads up to its level.
+fn bootstrap(cluster: &Cluster, reads: &[u32], network: &MemNetwork) -> Vec<Member> {
     let ids = cluster.members().map(|member| member.id);
     let start = |(id, reads): (u64, &u32)| {
         let mut member = Member::new();
         let how = Boot::New { id, cluster: cluster.clone() };
-        member.start(*reads, config(), &how, network).expect("it starts");
+        let cap = if *reads == 0 { Levels::ZERO } else { Levels::ALL }; // as an old program
+        member.start(*reads, config().max_levels(cap), &how, network).expect("it starts");
         member
     };
     ids.zip(reads).map(start).collect()
@@ -146,21 +154,21 @@ fn wait_for_levels(members: &[Member], levels: Levels) {
     });
 }
 
-/// L1, L8: the status names the member that holds the levels back, and the state machines learn of the rise between two
-/// entries.
+/// L1, L8: the status names the member that holds the levels back, and the state machines learn of the level upgrade
+/// between two entries.
 #[test]
 fn levels_rise_when_the_last_member_reads_them() {
     let network = MemNetwork::new(1);
-    let mut members = found(&founders(&["a", "b", "c"]), &[1, 2, 0], &network);
+    let mut members = bootstrap(&founders(&["a", "b", "c"]), &[1, 2, 0], &network);
     members[0].node().propose("before").wait().expect("applied");
     let id = members[2].node().id();
-    let named = |held: &[oarlock_raftnode::HeldBack]| {
+    let named = |held: &[oarlock_raftnode::error::HeldBack]| {
         held.iter().any(|held| held.id == id && held.reads == Some(Levels::ZERO))
     };
     wait_for("the old member to be named", || {
         named(&members[0].node().level_status().held_back_by).then_some(())
     });
-    let refused = members[0].node().wait_machine_level(1, PATIENCE).expect_err("one is old");
+    let refused = members[0].node().wait_machine_level(1, WAIT_TIMEOUT).expect_err("one is old");
     assert!(named(&refused.held_back_by), "{refused}");
     assert_eq!(members[0].node().status().levels.now, Levels::ZERO);
 
@@ -177,7 +185,7 @@ fn levels_rise_when_the_last_member_reads_them() {
 #[test]
 fn one_member_with_a_cap_holds_the_levels_back() {
     let network = MemNetwork::new(2);
-    let mut members = found(&founders(&["a", "b"]), &[2, 0], &network);
+    let mut members = bootstrap(&founders(&["a", "b"]), &[2, 0], &network);
     members[1].stop();
     let capped = config().max_levels(Levels { library: 1, machine: 1 });
     members[1].start(2, capped.clone(), &Boot::Restart, &network).expect("it starts");
@@ -196,9 +204,10 @@ fn one_member_with_a_cap_holds_the_levels_back() {
 #[test]
 fn a_version_that_does_not_read_the_level_does_not_start() {
     let network = MemNetwork::new(3);
-    let mut members = found(&founders(&["a"]), &[2], &network);
+    let mut members = bootstrap(&founders(&["a"]), &[2], &network);
     wait_for_levels(&members, Levels { library: LIBRARY, machine: 2 });
     members[0].stop();
+
     for snapshot in [false, true] {
         let config = config().snapshot_count(if snapshot { 1 } else { 1000 });
         let refused = members[0].start(1, config.clone(), &Boot::Restart, &network);
@@ -209,6 +218,7 @@ fn a_version_that_does_not_read_the_level_does_not_start() {
             (needed.to_string(), reads.to_string()),
             (format!("{LIBRARY}.2"), format!("{LIBRARY}.1"))
         );
+
         members[0].start(2, config, &Boot::Restart, &network).expect("it reads it");
         members[0].node().propose("x").wait().expect("applied");
         if snapshot {
@@ -217,6 +227,7 @@ fn a_version_that_does_not_read_the_level_does_not_start() {
         }
         members[0].stop();
     }
+
     members[0].start(2, config(), &Boot::Restart, &network).expect("it reads it");
     let calls = members[0].calls();
     assert_eq!(calls[..2], ["level 2", "restored"], "the level comes before what is written in it");
@@ -226,13 +237,13 @@ fn a_version_that_does_not_read_the_level_does_not_start() {
 #[test]
 fn a_rescue_keeps_the_levels_of_its_log() {
     let network = MemNetwork::new(7);
-    let mut members = found(&founders(&["a", "b"]), &[2, 2], &network);
+    let mut members = bootstrap(&founders(&["a", "b"]), &[2, 2], &network);
     let levels = Levels { library: LIBRARY, machine: 2 };
     wait_for_levels(&members, levels);
     for member in members.iter_mut() {
         member.stop();
     }
-    let alone = Standalone { tail: UncommittedTail::Keep, keep_cluster_id: false, again: false };
+    let alone = Standalone::new(UncommittedTail::Keep);
     let survivor = &mut members[0];
     let recovered = boot(&mut survivor.store, &survivor.snapshots, &Boot::Standalone(alone));
     let recovered = recovered.expect("it can be rescued");
@@ -244,7 +255,7 @@ fn a_rescue_keeps_the_levels_of_its_log() {
 fn founders_begin_at_their_level_and_refuse_others() {
     let network = MemNetwork::new(4);
     let plain = founders(&["a", "b", "c"]);
-    let at = |machine| plain.clone().founded_at(Levels { library: 1, machine });
+    let at = |machine| plain.clone().bootstrapped_at(Levels { library: 1, machine });
     let ids: Vec<u64> = plain.members().map(|member| member.id).collect();
     let mut members: Vec<Member> = (0..3).map(|_| Member::new()).collect();
     for (place, machine) in [(0, 1), (1, 1), (2, 2)] {
@@ -268,16 +279,18 @@ fn founders_begin_at_their_level_and_refuse_others() {
     );
 
     let mut wrong = Member::new();
-    let how =
-        Boot::New { id: ids[0], cluster: plain.founded_at(Levels { library: 99, machine: 0 }) };
+    let how = Boot::New {
+        id: ids[0],
+        cluster: plain.bootstrapped_at(Levels { library: 99, machine: 0 }),
+    };
     let refused = boot(&mut wrong.store, &wrong.snapshots, &how);
     assert!(matches!(refused, Err(BootError::Founders(_))), "{refused:?}");
 }
 
-/// Members that are not connected yet do not hold back the level at which the cluster is founded.
+/// Members that are not connected yet do not hold back the level at which the cluster is bootstrapped.
 #[test]
 fn a_level_that_is_in_the_log_is_waited_for() {
-    let cluster = founders(&["a", "b"]).founded_at(Levels::new(1, 1));
+    let cluster = founders(&["a", "b"]).bootstrapped_at(Levels::new(1, 1));
     let id = cluster.members().next().expect("listed").id;
     let (mut store, snapshots) = (MemStore::new(), MemSnapshots::new());
     let recovered = boot(&mut store, &snapshots, &Boot::New { id, cluster }).expect("it boots");
@@ -285,6 +298,7 @@ fn a_level_that_is_in_the_log_is_waited_for() {
     let builder = NodeBuilder::new(config(), recovered, Box::new(store), Arc::new(snapshots));
     let (node, mut queue) =
         builder.machine_level(1).start_handoff::<(), _>(0, |_| Ok(transport)).expect("it starts");
+
     wait_for("the founders to be applied, and the level not yet", || {
         let mut apply = queue.recv_timeout(Duration::from_millis(5)).expect("it runs");
         while let Some(step) = apply.step() {
@@ -357,7 +371,7 @@ fn a_loop_of_ones_own_sees_the_level_of_each_step() {
     let _old = node.propose("old");
     wait_for("the first command", || {
         pull(&mut queue, &mut seen);
-        node.campaign(); // has an effect once the founding entry is applied
+        node.campaign(); // has an effect once the bootstrap entry is applied
         (seen.len() == 1).then_some(())
     });
 
@@ -383,7 +397,7 @@ fn joined_with(joiner_config: Config, network: &MemNetwork) -> (Member, Member) 
     let cluster = founders(&["a"]);
     let id = cluster.members().next().expect("one").id;
     let (mut founder, mut joiner) = (Member::new(), Member::new());
-    let all = config().max_levels(Levels::ALL);
+    let all = config();
     founder.start(0, all, &Boot::New { id, cluster }, network).expect("it starts");
     let member = oarlock_raftnode::membership::Member::joining(["http://127.0.0.1:99"], 1);
     let id = member.id;
@@ -396,7 +410,7 @@ fn joined_with(joiner_config: Config, network: &MemNetwork) -> (Member, Member) 
 #[test]
 fn a_joiner_without_a_cap_starts_at_the_levels_of_its_cluster() {
     let (founder, joiner) = joined_with(config(), &MemNetwork::new(1));
-    joiner.node().until_voter(joiner.node().id(), PATIENCE).wait().expect("it becomes a voter");
+    joiner.node().until_voter(joiner.node().id(), WAIT_TIMEOUT).wait().expect("it becomes a voter");
     assert_eq!(joiner.node().level_status().reads, founder.node().levels());
 }
 

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use oarlock_raftnode::LogStore;
+use oarlock_raftnode::NodeBuilder;
 use oarlock_raftnode::bootstrap::{Boot, Standalone, boot};
 use oarlock_raftnode::membership::{Cluster, UncommittedTail};
-use oarlock_raftnode::{NodeBuilder, Observer};
+use oarlock_raftnode::status::Observer;
+use oarlock_raftnode::storage::LogStore;
 use parking_lot::Mutex;
 
 use crate::support::{Journal, TestCluster, config, lines, wait_for};
@@ -84,6 +85,7 @@ fn a_rescue_says_what_it_discards() {
     let kept = cluster.handle(id).propose("kept").wait().expect("applied").index;
     cluster.settle(1);
     cluster.network.isolate(id);
+
     // The other members may have published themselves after that entry.
     let sent = cluster.handle(id).status().last_index;
     let _lost = ["a", "b", "c"].map(|line| cluster.handle(id).propose(line));
@@ -97,10 +99,10 @@ fn a_rescue_says_what_it_discards() {
     let (mut store, snapshots) = (node.store.clone(), node.snapshots.clone());
     let commit = store.state().expect("in memory").hard_state.commit;
     assert!((kept..=sent).contains(&commit), "the commit index is {commit}");
-    let rescue =
-        Standalone { tail: UncommittedTail::Discard, keep_cluster_id: false, again: false };
+
+    let rescue = Standalone::new(UncommittedTail::Discard);
     let recovered = boot(&mut store, &snapshots, &Boot::Standalone(rescue)).expect("it boots");
-    let discarded = recovered.rescued.and_then(|plan| plan.discarded).expect("a tail");
+    let discarded = recovered.rescued.clone().and_then(|plan| plan.discarded).expect("a tail");
     assert_eq!(discarded.first, commit + 1, "what was committed stays");
     let (first, last) = (discarded.first, discarded.last);
     let line = format!("discards {} entries, {first} to {last},", last - first + 1);

@@ -21,6 +21,7 @@ mod descriptors;
 mod endings;
 mod examples;
 mod fetch;
+mod founding;
 mod full_disk;
 mod group_commit;
 mod handoff;

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use oarlock_raftnode::{Applied, Busy, ProposeError, Results, Unknown};
+use oarlock_raftnode::error::{Busy, Unknown};
+use oarlock_raftnode::requests::Results;
+use oarlock_raftnode::{Applied, ProposeError};
 use parking_lot::{Condvar, Mutex};
 
-use crate::support::{PATIENCE, TestCluster, config};
+use crate::support::{TestCluster, WAIT_TIMEOUT, config};
 
 type Batch = Vec<(u64, Result<Applied<usize>, ProposeError>)>;
 
@@ -27,7 +29,7 @@ impl Results<usize> for Collected {
 impl Collected {
     /// Waits for `count` results, and returns them in the order of their numbers.
     fn wait(&self, count: usize) -> Batch {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut batches = self.batches.lock();
         while batches.iter().map(Vec::len).sum::<usize>() < count {
             let waited = self.more.wait_until(&mut batches, deadline);
@@ -69,16 +71,19 @@ fn some_of_many_proposals_fail_and_the_others_do_not() {
     let cluster = TestCluster::new(1, config);
     let id = cluster.ids()[0];
     cluster.elect(id);
+
     // The request to campaign may still take one of the inbox's three places.
     cluster.handle(id).read_index().wait().expect("the inbox is emptied");
     let gate = Arc::clone(&cluster.nodes[&id].journal.gate);
     let held = gate.lock();
     let long = "x".repeat(101);
     let collected = propose(&cluster, id, &["wait", &long, "b", "c", "d", "e"]);
+
     drop(held);
     let results = collected.wait(6);
     let results = results.into_iter().map(|(_, result)| result.map(|applied| applied.output));
     let busy = Err(ProposeError::Busy(Busy::Requests));
+
     assert_eq!(
         results.collect::<Vec<_>>(),
         [
@@ -98,9 +103,13 @@ fn many_proposals_have_their_results_when_the_node_ends() {
     let [leader, second, third] = cluster.ids()[..] else { panic!("three members") };
     cluster.elect(leader);
     let handle = cluster.handle(leader).clone();
+    handle.propose("first").wait().expect("the leader commits");
     cluster.crash(second);
     cluster.crash(third);
     let waiting = propose(&cluster, leader, &["a", "b"]);
+
+    // A stop overtakes what waits in the inbox, and refuses it. The status comes after the proposals.
+    handle.request_status().wait().expect("the proposals have left the inbox");
     handle.shutdown();
     let results = waiting.wait(2);
     for (_, result) in results {

@@ -9,8 +9,9 @@ use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::Cluster;
 use oarlock_raftnode::prometheus::core::Collector;
 use oarlock_raftnode::prometheus::{Registry, TextEncoder};
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::{Accepts, TcpOptions, TcpTransport};
-use oarlock_raftnode::{MemSnapshots, MemStore, NodeBuilder, NodeHandle};
+use oarlock_raftnode::{NodeBuilder, NodeHandle};
 
 use crate::support::{Journal, TestCluster, config, wait_for};
 
@@ -71,7 +72,7 @@ fn the_series_move_with_writes_and_elections() {
     let node = cluster.handle(follower).clone();
     node.propose("first").wait().expect("applied");
     let before = Page::of(&node);
-    let rise = |name| Page::of(&node).value(name) - before.value(name);
+    let upgrade = |name| Page::of(&node).value(name) - before.value(name);
     for _ in 0..10 {
         node.propose("line").wait().expect("applied");
     }
@@ -82,7 +83,7 @@ fn the_series_move_with_writes_and_elections() {
         "etcd_server_proposals_committed_total",
         "etcd_server_proposals_applied_total",
     ] {
-        wait_for(name, || (rise(name) >= 10.0).then_some(()));
+        wait_for(name, || (upgrade(name) >= 10.0).then_some(()));
     }
     let sent = |page: &Page| page.by("etcd_network_peer_sent_bytes_total", "To")[&leader];
     assert!(sent(&Page::of(&node)) > sent(&before));
@@ -91,14 +92,16 @@ fn the_series_move_with_writes_and_elections() {
     cluster.lead(follower);
     assert_eq!(Page::of(&node).value("etcd_server_is_leader"), 1.0);
     assert_eq!(Page::of(&node).value("etcd_server_has_leader"), 1.0);
-    assert!(rise("etcd_server_leader_changes_seen_total") >= 1.0);
+    assert!(upgrade("etcd_server_leader_changes_seen_total") >= 1.0);
 
     cluster.stop(cluster.follower());
     wait_for("no leader", || {
         (Page::of(&node).value("etcd_server_has_leader") == 0.0).then_some(())
     });
     node.propose_by("lost", Instant::now()).wait().expect_err("there is no majority");
-    wait_for("the failure", || (rise("etcd_server_proposals_failed_total") == 1.0).then_some(()));
+    wait_for("the failure", || {
+        (upgrade("etcd_server_proposals_failed_total") == 1.0).then_some(())
+    });
 }
 
 /// The timer and the inbox can both find that a proposal has expired, and the node makes proposals of its own.
@@ -195,6 +198,7 @@ fn round_trips_to_the_peers_are_measured() {
         });
         node.expect("it starts")
     };
+
     let nodes: Vec<_> = listeners.into_iter().zip(&urls).map(start).collect();
     wait_for("a round trip", || {
         let trips = Page::of(&nodes[0]).by("etcd_network_peer_round_trip_time_seconds_count", "To");
@@ -204,12 +208,14 @@ fn round_trips_to_the_peers_are_measured() {
 
 #[test]
 fn the_shipped_alerts_read_only_a_nodes_metrics_and_the_servers_own() {
-    const SERVERS_OWN: [&str; 11] = [
+    const SERVERS_OWN: [&str; 13] = [
         "etcd_debugging_server_alarms",
         "etcd_mvcc_db_total_size_in_bytes",
         "etcd_server_quota_backend_bytes",
         "grpc_server_handled_total",
         "grpc_server_handling_seconds",
+        "oarlock_certificate_not_after_seconds",
+        "oarlock_certificate_not_before_seconds",
         "oarlock_disk_full",
         "oarlock_disk_stalled",
         "oarlock_quarantined",
@@ -217,6 +223,7 @@ fn the_shipped_alerts_read_only_a_nodes_metrics_and_the_servers_own() {
         "process_max_fds",
         "process_open_fds",
     ];
+
     let rules = include_str!("../../../../docs/deploy/prometheus-rules.yml");
     let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let prefixes = ["etcd_", "oarlock_", "grpc_server_", "process_", "os_"];

@@ -7,15 +7,18 @@ use std::sync::{Arc, mpsc};
 use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::{Change, Cluster, Member};
+use oarlock_raftnode::requests::Results;
+use oarlock_raftnode::storage::{
+    LogBatch, LogError, LogReader, LogState, LogStore, MemSnapshots, MemStore,
+};
 use oarlock_raftnode::transport::MemNetwork;
 use oarlock_raftnode::{
-    Applied, ApplyError, Committed, Config, LogBatch, LogError, LogReader, LogState, LogStore,
-    MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeHandle, ProposeError, RestoreError, Results,
-    SnapshotId, SnapshotView, StateMachine,
+    Applied, ApplyError, Committed, Config, NodeBuilder, NodeEnd, NodeHandle, ProposeError,
+    RestoreError, SnapshotId, SnapshotView, StateMachine,
 };
 use parking_lot::Mutex;
 
-use crate::support::{Journal, PATIENCE, config, wait_for};
+use crate::support::{Journal, WAIT_TIMEOUT, config, wait_for};
 
 /// What one member's log and state machine have seen.
 #[derive(Default)]
@@ -106,6 +109,10 @@ impl StateMachine for Machine {
     fn restore(&mut self, _: SnapshotId, _: &mut dyn Read) -> Result<(), RestoreError> {
         Err("no member falls behind".into())
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 /// Starts three members, and forgets the calls of their starts.
@@ -129,7 +136,7 @@ fn start(config: &Config, never_blocks: bool) -> Vec<(NodeHandle<()>, Arc<Calls>
         (node.expect("it starts"), calls)
     };
     let nodes: Vec<_> = cluster.members().map(start).collect();
-    nodes[0].0.until_leader(PATIENCE).wait().expect("a leader");
+    nodes[0].0.until_leader(WAIT_TIMEOUT).wait().expect("a leader");
     nodes
 }
 
@@ -175,6 +182,7 @@ fn changes_of_members_between_commands_stay_in_order_and_on_the_apply_thread() {
             }
             writers.map(|writer| writer.join().expect("no panic")).concat()
         });
+
         acknowledged.sort_unstable();
         let applied = calls.indexes.lock().clone();
         assert!(
@@ -220,7 +228,11 @@ fn expect_answers_before(last: &'static str, never_blocks: bool) {
     let commands = std::iter::repeat_n("write", 100).chain([last]).map(bytes::Bytes::from);
     leader.0.propose_many((0..).zip(commands), &results);
     for number in 0..100 {
-        assert_eq!(outcomes.recv_timeout(PATIENCE), Ok((number, true)), "before `{last}` (O35)");
+        assert_eq!(
+            outcomes.recv_timeout(WAIT_TIMEOUT),
+            Ok((number, true)),
+            "before `{last}` (O35)"
+        );
     }
 }
 

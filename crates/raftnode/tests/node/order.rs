@@ -3,11 +3,13 @@
 use std::time::{Duration, Instant};
 
 use assert_matches::assert_matches;
+use oarlock_raftnode::NodeEnd;
 use oarlock_raftnode::bootstrap::Boot;
-use oarlock_raftnode::{MemSnapshots, NodeEnd, Role, WriteMode};
+use oarlock_raftnode::status::Role;
+use oarlock_raftnode::storage::{MemSnapshots, WriteMode};
 
 use crate::support::trace::{Recorder, Trace};
-use crate::support::{PATIENCE, TestCluster, config, wait_for};
+use crate::support::{TestCluster, WAIT_TIMEOUT, config, wait_for};
 
 /// Replaces one member's node by one whose log records.
 fn record(cluster: &mut TestCluster, id: u64) -> Trace {
@@ -94,13 +96,15 @@ fn a_leader_with_a_stalled_disk_hands_over_while_its_heartbeats_go_on() {
     let mut cluster = TestCluster::new(3, config());
     let first = cluster.leader();
     let trace = record(&mut cluster, first);
+
     // Makes the member lead again, now with a disk that can be held up.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while cluster.leader() != first {
         assert!(Instant::now() < deadline, "it does not lead again");
         let leader = cluster.leader();
         let _ = cluster.handle(leader).transfer_leader(first).wait();
     }
+
     trace.shut(true);
     let stuck = cluster.handle(first).propose("committed by the others");
     let second = wait_for("another leader", || {
@@ -108,9 +112,10 @@ fn a_leader_with_a_stalled_disk_hands_over_while_its_heartbeats_go_on() {
         cluster.ids().into_iter().filter(|id| *id != first).find(leads)
     });
     assert!(cluster.handle(first).stats().disk_stalls > 0);
+
     cluster.handle(second).propose("goes on").wait().expect("two of three");
     trace.shut(false);
-    assert!(stuck.wait_timeout(PATIENCE).is_ok(), "it resolves");
+    assert!(stuck.wait_timeout(WAIT_TIMEOUT).is_ok(), "it resolves");
     cluster.settle(2);
 }
 
@@ -125,6 +130,7 @@ fn a_disk_that_never_answers_keeps_nobody_waiting() {
         cluster.leader();
         cluster.handle(id).propose("before").wait().expect("applied");
         trace.shut(true);
+
         // A proposal whose deadline passes before the node appends it is refused, and is made again.
         let deadline = wait_for("an unknown outcome", || {
             let deadline = Instant::now() + Duration::from_millis(100);

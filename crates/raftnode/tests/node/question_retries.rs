@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use oarlock_raftnode::error::AskError;
+use oarlock_raftnode::requests::{Question, Reply};
 use oarlock_raftnode::transport::{Envelope, Lane};
 use oarlock_raftnode::wire::{self, AnswerFrame, Inbound, Unanswered};
-use oarlock_raftnode::{AskError, Config, NodeHandle, Pending, Question, Reply};
+use oarlock_raftnode::{Config, NodeHandle, Pending};
 
 use crate::virtual_time::{VirtualCluster, answer};
 

@@ -1,24 +1,22 @@
 //! Questions to the service of the leader (O33).
 
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::error::AskError;
 use oarlock_raftnode::membership::Cluster;
-use oarlock_raftnode::transport::{
-    FrameFault, Handler, Identity, Lane, MemNetwork, PeerInfo, Refusal, TcpOptions, TcpTransport,
-};
-use oarlock_raftnode::wire::{self, Hello, Inbound};
-use oarlock_raftnode::{
-    AskError, MemSnapshots, MemStore, NodeBuilder, NodeHandle, Question, Reply, Role,
-};
+use oarlock_raftnode::requests::{Question, Reply};
+use oarlock_raftnode::status::Role;
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
+use oarlock_raftnode::transport::{Identity, MemNetwork, TcpOptions, TcpTransport};
+use oarlock_raftnode::{NodeBuilder, NodeHandle};
 use parking_lot::Mutex;
 
-use crate::support::{Campaigns, Journal, PATIENCE, config, wait_for};
+use crate::support::{Campaigns, Journal, config, wait_for};
 
 /// The default of `max_request_bytes`, which also limits questions and answers.
 const MAX_BYTES: usize = 8 << 20;
@@ -65,20 +63,12 @@ fn founders(ports: [u16; 3]) -> Cluster {
 
 impl Group {
     fn new(answer: Option<Arc<Answer>>) -> Self {
-        Self::with(answer, |_, handler| handler)
-    }
-
-    /// `wrap` may put something between a member's node and its transport.
-    fn with(
-        answer: Option<Arc<Answer>>,
-        wrap: impl Fn(u64, Arc<dyn Handler>) -> Arc<dyn Handler>,
-    ) -> Self {
         let (network, cluster) = (MemNetwork::new(7), founders([1, 2, 3]));
         let nodes = cluster.members().map(|member| {
             let (identity, builder) = builder(member.id, &cluster, answer.clone());
             let transport = Arc::new(network.endpoint(identity));
             let connect = |handler| {
-                transport.start(wrap(member.id, handler));
+                transport.start(handler);
                 Ok(transport)
             };
             (member.id, builder.start(Journal::default(), connect).expect("it starts"))
@@ -149,6 +139,7 @@ fn questions_travel_over_tcp() {
     });
     let nodes: Vec<_> = nodes.collect();
     let question = vec![7; 1 << 20];
+
     for node in &nodes {
         let answer = node.ask_leader(question.clone()).wait().expect("it is answered");
         assert_eq!(answer[ID_LEN..], question);
@@ -225,74 +216,4 @@ fn whoever_gets_no_answer_is_told_why() {
     group.nodes[&asker].shutdown();
     assert_eq!(waits.wait(), Err(AskError::Stopped));
     assert_eq!(group.nodes[&asker].ask_leader("?").wait(), Err(AskError::Stopped));
-}
-
-/// A member of a version without questions. Its hello lacks the ability, and it would treat such a frame as a fault.
-struct WithoutQuestions {
-    inner: Arc<dyn Handler>,
-    unreadable: Arc<Mutex<Vec<&'static str>>>,
-}
-
-impl Handler for WithoutQuestions {
-    fn hello(&self, peer: u64) -> Bytes {
-        Hello::decode(self.inner.hello(peer)).expect("a hello").encode()
-    }
-
-    fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
-        self.inner.admit(peer)
-    }
-
-    fn receive(
-        &self,
-        from: u64,
-        lane: Lane,
-        head: Bytes,
-        payloads: Vec<Bytes>,
-    ) -> Result<(), FrameFault> {
-        match wire::decode(head.clone(), payloads.clone()) {
-            Ok(Inbound::Question(_)) => self.unreadable.lock().push("question"),
-            Ok(Inbound::Answer(_)) => self.unreadable.lock().push("answer"),
-            _ => {}
-        }
-        self.inner.receive(from, lane, head, payloads)
-    }
-
-    fn receive_snapshot(
-        &self,
-        from: u64,
-        head: Bytes,
-        len: u64,
-        content: &mut dyn Read,
-    ) -> Result<(), Refusal> {
-        self.inner.receive_snapshot(from, head, len, content)
-    }
-
-    fn unreachable(&self, peer: u64) {
-        self.inner.unreachable(peer);
-    }
-
-    fn refused(&self, peer: u64, refusal: &Refusal) {
-        self.inner.refused(peer, refusal);
-    }
-
-    fn members(&self) -> Option<Bytes> {
-        self.inner.members()
-    }
-}
-
-#[test]
-fn a_member_that_does_not_know_questions_gets_none() {
-    let unreadable: Arc<Mutex<Vec<&'static str>>> = Arc::default();
-    let old = founders([1, 2, 3]).members().next().expect("three").id;
-    let group = Group::with(Some(Arc::new(echo)), |id, inner| {
-        let unreadable = Arc::clone(&unreadable);
-        if id == old { Arc::new(WithoutQuestions { inner, unreadable }) } else { inner }
-    });
-    let [_, other, asker] = group.ids();
-    group.elect(old);
-    let asked = group.nodes[&asker].ask_leader("?").wait_timeout(PATIENCE).expect("at once");
-    assert_eq!(asked, Err(AskError::Unsupported { leader: old }));
-    group.elect(other);
-    assert_eq!(group.nodes[&asker].ask_leader("?").wait(), answer_of(other, b"?"));
-    assert_eq!(*unreadable.lock(), [""; 0]);
 }

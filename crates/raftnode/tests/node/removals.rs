@@ -6,8 +6,9 @@ use std::time::Duration;
 use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::{Change, Cluster};
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::Transport;
-use oarlock_raftnode::{MemSnapshots, MemStore, NodeBuilder, NodeEnd};
+use oarlock_raftnode::{NodeBuilder, NodeEnd};
 
 use crate::support::{Journal, TestCluster, config, config_without_elections, member, wait_for};
 
@@ -53,6 +54,7 @@ fn a_member_that_asked_for_its_removal_is_answered_although_it_never_applies_it(
     cluster.handle(cluster.ids()[1]).propose("wait").wait().expect("applied on this member");
     let node = cluster.handle(leaving);
     let removal = node.change_members(Change::Remove(leaving));
+
     wait_for("an answer", || {
         if cluster.handle(cluster.ids()[1]).cluster().is_removed(leaving) {
             drop(node.propose("refused")); // this network dials only to send
@@ -80,6 +82,7 @@ fn the_one_who_is_left_hears_of_the_removal_although_the_news_is_lost() {
         let is_written = status.durable == status.last_index && status.durable > status.commit;
         (!status.voters_outgoing.is_empty() && is_written).then_some(status.durable)
     });
+
     trace.shut(true); // the commit index is not announced before it is synced (O44)
     cluster.join(&member(JOINER));
     wait_for("the commit", || (cluster.handle(leader).vitals().commit >= leave).then_some(()));

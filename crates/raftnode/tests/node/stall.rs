@@ -5,15 +5,17 @@ use std::time::{Duration, Instant};
 
 use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, boot};
-use oarlock_raftnode::{
-    Busy, LogError, LogReader, MemSnapshots, MemStore, NodeBuilder, NodeEnd, NodeError, NodeHandle,
-    Observer, PeerState, Pending, ProposeError, Role, SnapshotError, SnapshotId, SnapshotSink,
-    SnapshotSource, SnapshotStore, Stalled, Vitals, WriteMode,
+use oarlock_raftnode::error::{Busy, NodeError};
+use oarlock_raftnode::status::{Observer, PeerState, Role, Stalled, Vitals};
+use oarlock_raftnode::storage::{
+    LogError, LogReader, MemSnapshots, MemStore, SnapshotError, SnapshotSink, SnapshotSource,
+    SnapshotStore, WriteMode,
 };
+use oarlock_raftnode::{NodeBuilder, NodeEnd, NodeHandle, Pending, ProposeError, SnapshotId};
 use parking_lot::{Condvar, Mutex};
 
 use crate::support::read_through::ReadThrough;
-use crate::support::{HOUR, Journal, PATIENCE, TestCluster, config, wait_for};
+use crate::support::{HOUR, Journal, TestCluster, WAIT_TIMEOUT, config, wait_for};
 use crate::virtual_time::{VirtualCluster, answer};
 
 /// A disk whose syncs, or reads, can be held up or made to fail.
@@ -127,6 +129,7 @@ fn a_leader_whose_disk_hangs_reports_it_and_recovers() {
             None
         })
     });
+
     cluster.handle(first).propose("before").wait().expect("applied");
     disk.hang(true);
     let stuck = cluster.handle(first).propose("committed by the others");
@@ -136,6 +139,7 @@ fn a_leader_whose_disk_hangs_reports_it_and_recovers() {
     });
     let what = *watcher.stalls.lock().first().expect("nobody was told of the disk");
     assert_eq!(what, Stalled::Disk);
+
     cluster.handle(second).propose("goes on").wait().expect("two of three");
     assert!(cluster.handle(first).status().disk_stalled);
     disk.hang(false);
@@ -158,17 +162,20 @@ fn a_lone_member_whose_disk_hangs_says_so_and_refuses() {
         cluster.leader();
         disk.hang(true);
         let stuck = cluster.handle(id).propose("stuck");
+
         wait_for("the stall to be told", || {
             watcher.stalls.lock().contains(&Stalled::Disk).then_some(())
         });
         let refused = cluster.handle(id).propose_by("refused", Instant::now() + HOUR);
-        let refused = refused.wait_timeout(PATIENCE).expect("the refusal waits for no deadline");
+        let refused =
+            refused.wait_timeout(WAIT_TIMEOUT).expect("the refusal waits for no deadline");
         assert_eq!(
             refused.expect_err("the disk hangs"),
             ProposeError::Busy(Busy::DiskStalled),
             "{mode:?}"
         );
         assert!(cluster.handle(id).status().disk_stalled, "{mode:?}");
+
         disk.hang(false);
         stuck.wait().expect("the disk has answered");
         cluster.handle(id).propose("after").wait().expect("and goes on");
@@ -186,6 +193,7 @@ fn a_disk_that_hangs_together_with_the_state_machine_is_reported() {
     let gate = Arc::clone(&cluster.nodes[&id].journal.gate);
     let closed = gate.lock();
     let held = cluster.handle(id).propose("wait");
+
     wait_for("it to be committed", || {
         let vitals = cluster.handle(id).vitals();
         (vitals.commit > vitals.applied).then_some(())
@@ -219,7 +227,7 @@ fn a_log_that_does_not_close_keeps_nobody_waiting() {
 
 #[test]
 fn an_apply_loop_that_stands_still_is_reported() {
-    let mut cluster = TestCluster::new(1, config().request_timeout(PATIENCE));
+    let mut cluster = TestCluster::new(1, config().request_timeout(WAIT_TIMEOUT));
     let id = cluster.leader();
     let (_, watcher) = watch(&mut cluster, id);
     cluster.leader();
@@ -285,6 +293,7 @@ fn many_deadlines_at_once_do_not_stop_the_node_thread() {
     cluster.advance(Duration::from_secs(5));
     assert!(!leader.leads());
     assert_eq!(waiting.iter().position(Pending::is_ready), None);
+
     cluster.jump_to(deadline);
     let mut ended_in_pass = Vec::new();
     while !waiting.is_empty() && ended_in_pass.len() < 10 {
@@ -325,6 +334,7 @@ fn a_restore_that_hangs_while_the_node_starts_is_reported() {
     let id = cluster.leader();
     let line = "wait when restored";
     let applied = cluster.handle(id).propose(line).wait().expect("applied");
+
     wait_for("a snapshot", || {
         (cluster.handle(id).status().snapshot_index >= applied.index).then_some(())
     });
@@ -341,6 +351,7 @@ fn a_restore_that_hangs_while_the_node_starts_is_reported() {
         drop(gate);
         starting.join().expect("it starts")
     });
+
     cluster.nodes.get_mut(&id).expect("a member").handle = Some(handle);
     assert_eq!(cluster.handle(id).stats().apply_stalls, 1);
     assert_eq!(cluster.settle(1), [line], "restored in the end");
@@ -353,7 +364,7 @@ fn a_fast_command_is_not_answered_after_the_slow_one_behind_it() {
     let handle = cluster.handle(cluster.leader());
     handle.propose("one").wait().expect("applied");
     let gate = cluster.nodes[&handle.id()].journal.gate.lock();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let fast: Vec<_> = (0..50).map(|n| handle.propose_by(n.to_string(), deadline)).collect();
     let slow = handle.propose_by("wait", deadline);
     for fast in fast {
@@ -440,7 +451,7 @@ fn a_leader_whose_snapshots_hang_goes_on() {
 /// Each write of the leader waits for the sync before it and for its own, which is longer than an election timeout.
 #[test]
 fn a_leader_stays_while_the_disks_of_all_voters_are_as_slow_as_its_own() {
-    let config = config().election_ticks(100).request_timeout(3 * PATIENCE);
+    let config = config().election_ticks(100).request_timeout(3 * WAIT_TIMEOUT);
     let (timeout, mut cluster) = (config.election_timeout(), TestCluster::new(3, config));
     let ids = cluster.ids();
     let traces: Vec<_> = ids.iter().map(|id| cluster.spy_on(*id, false).0).collect();
@@ -452,6 +463,7 @@ fn a_leader_stays_while_the_disks_of_all_voters_are_as_slow_as_its_own() {
         trace.slow(timeout * 6 / 10);
     }
     let mut writes = Vec::new();
+
     wait_for("the leader to notice two slow writes", || {
         writes.push(leader.propose("slow"));
         (leader.stats().disk_stalls >= 2).then_some(())

@@ -4,16 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oarlock_raftnode::bootstrap::{
-    Boot, FieldChanged, MetadataError, Recovered, boot, forget_promises, record_own_data,
+    Boot, MetadataError, Recovered, boot, forget_promises, record_own_data,
 };
-use oarlock_raftnode::membership::{Cluster, Levels, ProposalId};
+use oarlock_raftnode::error::{ConfigError, StartError};
+use oarlock_raftnode::membership::{Cluster, Member};
 use oarlock_raftnode::raft::eraftpb::{ConfState, Entry};
-use oarlock_raftnode::transport::{Identity, MemNetwork, TcpOptions, TcpTransport};
-use oarlock_raftnode::{
-    Config, ConfigError, LogBatch, LogError, LogReader, LogState, LogStore, MemSnapshots, MemStore,
-    NodeBuilder, NodeHandle, SnapshotHead, SnapshotId, SnapshotMark, SnapshotStore, StartError,
-    Window,
+use oarlock_raftnode::storage::{
+    LogBatch, LogError, LogReader, LogState, LogStore, MemSnapshots, MemStore, SnapshotHead,
+    SnapshotMark, SnapshotStore,
 };
+use oarlock_raftnode::transport::{Identity, MemNetwork, TcpOptions, TcpTransport};
+use oarlock_raftnode::wire::Window;
+use oarlock_raftnode::{Config, NodeBuilder, NodeHandle, SnapshotId};
 
 use crate::support::{Journal, config};
 
@@ -21,7 +23,7 @@ fn cluster() -> Cluster {
     Cluster::from_initial("start", &[("a", ["http://127.0.0.1:1"])]).expect("a valid list")
 }
 
-fn found(log: &mut dyn LogStore) -> Recovered {
+fn bootstrap(log: &mut dyn LogStore) -> Recovered {
     let cluster = cluster();
     let id = cluster.members().next().expect("one").id;
     boot(log, &MemSnapshots::new(), &Boot::New { id, cluster }).expect("it boots")
@@ -48,7 +50,7 @@ fn start(
 #[test]
 fn a_log_that_was_started_since_it_was_booted_is_booted_again() {
     let mut log = MemStore::new();
-    let old = found(&mut log);
+    let old = bootstrap(&mut log);
     let recovered = boot(&mut log, &MemSnapshots::new(), &Boot::Restart).expect("it boots");
     let refused = start(config(), old, log.clone()).expect_err("the old one is of no use");
     assert!(matches!(refused, StartError::NotRecovered), "{refused:?}");
@@ -61,12 +63,12 @@ fn a_log_that_was_started_since_it_was_booted_is_booted_again() {
 /// The node's term and vote would be those of the other log.
 #[test]
 fn another_log_than_was_booted_is_refused() {
-    let recovered = found(&mut MemStore::new());
+    let recovered = bootstrap(&mut MemStore::new());
     let refused = start(config(), recovered, MemStore::new()).expect_err("it is empty");
     assert!(matches!(refused, StartError::NotRecovered), "{refused:?}");
 
-    let (recovered, mut other) = (found(&mut MemStore::new()), MemStore::new());
-    found(&mut other);
+    let (recovered, mut other) = (bootstrap(&mut MemStore::new()), MemStore::new());
+    bootstrap(&mut other);
     let refused = start(config(), recovered, other).expect_err("it has another birth");
     assert!(matches!(refused, StartError::NotRecovered), "{refused:?}");
 }
@@ -78,8 +80,7 @@ fn with_snapshot(token: &str) -> (MemStore, MemSnapshots) {
     let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
     boot(&mut log, &snapshots, &Boot::New { id, cluster: cluster.clone() }).expect("it boots");
     let mark = SnapshotMark { index: 1, term: 1, conf_state: ConfState::from((vec![id], vec![])) };
-    let head =
-        SnapshotHead { mark: mark.clone(), cluster, window: Window::new(), births: [].into() };
+    let head = SnapshotHead::new(mark.clone(), cluster, Window::new(), [].into());
     let mut sink = snapshots.create(head.id()).expect("there is room");
     head.write_to(&mut *sink).expect("there is room");
     sink.commit().expect("there is room");
@@ -121,7 +122,7 @@ fn other_snapshots_than_were_booted_with_are_refused() {
     start(&other_log, &other, &other).expect("its own");
 
     let mut young = MemStore::new();
-    found(&mut young);
+    bootstrap(&mut young);
     let refused = start(&young, &MemSnapshots::new(), &other).expect_err("of another cluster");
     assert!(matches!(refused, StartError::ForeignSnapshots { .. }), "{refused:?}");
     start(&young, &MemSnapshots::new(), &MemSnapshots::new()).expect("none yet");
@@ -141,7 +142,7 @@ fn a_snapshot_of_another_cluster_is_refused_although_its_content_is_unreadable()
     assert!(disk.make_unreadable("/snap/0000000000000001-0000000000000001.snap", 3 << 20));
 
     let mut log = MemStore::new();
-    let recovered = found(&mut log);
+    let recovered = bootstrap(&mut log);
     let transport = Arc::new(MemNetwork::new(1).endpoint(recovered.identity()));
     let node = NodeBuilder::new(config(), recovered, Box::new(log), Arc::new(other));
     let refused = node.start_handoff::<(), _>(0, |_| Ok(transport)).map(drop);
@@ -204,7 +205,7 @@ impl LogReader for Nothing {
 #[test]
 fn what_raft_panics_about_is_an_error_of_the_start() {
     let mut log = Contradiction(MemStore::new());
-    let recovered = found(&mut log);
+    let recovered = bootstrap(&mut log);
     let refused = start(config(), recovered, log).expect_err("its readers contradict it");
     assert!(
         matches!(&refused, StartError::Raft(why) if why.contains("out of range")),
@@ -217,7 +218,7 @@ fn what_raft_panics_about_is_an_error_of_the_start() {
 fn requests_that_no_frame_can_carry_are_refused_at_the_start() {
     let start = |config: Config| {
         let mut log = MemStore::new();
-        let recovered = found(&mut log);
+        let recovered = bootstrap(&mut log);
         let identity = Identity::new(recovered.id, recovered.cluster.id());
         NodeBuilder::new(config, recovered, Box::new(log), Arc::new(MemSnapshots::new())).start(
             Journal::default(),
@@ -248,46 +249,13 @@ fn requests_that_no_frame_can_carry_are_refused_at_the_start() {
     start(fitting).expect("it fits").shutdown();
 }
 
-/// With any of these changes the node would skip or repeat entries, or disagree with the other members.
-#[test]
-fn a_recovered_state_whose_fields_were_changed_is_refused() {
-    type Change = fn(&mut Recovered);
-    let changes: [(&str, Change); 9] = [
-        ("snapshot", |recovered| recovered.snapshot = None),
-        ("head", |recovered| recovered.head = None),
-        ("snapshot_len", |recovered| recovered.snapshot_len += 1),
-        ("hard_state", |recovered| recovered.hard_state.commit += 1),
-        ("first_index", |recovered| recovered.first_index += 1),
-        ("rescue_epoch", |recovered| recovered.rescue_epoch += 1),
-        ("cluster", |recovered| recovered.cluster.raise_levels(Levels::new(1, 0))),
-        ("births", |recovered| recovered.births = [(recovered.id, 1)].into()),
-        ("window", |recovered| _ = recovered.window.accept(ProposalId::new(1, 1, 1))),
-    ];
-    for (field, change) in changes {
-        let (mut log, snapshots) = with_snapshot("changed");
-        let mut recovered = boot(&mut log, &snapshots, &Boot::Restart).expect("the log boots");
-        assert_eq!(recovered.check_unchanged(), Ok(()));
-        change(&mut recovered);
-        assert_eq!(recovered.check_unchanged().map_err(|changed| changed.field), Err(field));
-
-        let view = recovered.view(log.reader(), 0);
-        let has_no_view = matches!(view, Err(LogError::Other(error)) if error.is::<FieldChanged>());
-        assert_eq!(has_no_view, ["snapshot", "hard_state"].contains(&field), "{field}");
-
-        let node = NodeBuilder::new(config(), recovered, Box::new(log), Arc::new(snapshots));
-        let started =
-            node.start::<_, TcpTransport>(Journal::default(), |_| Err("all checks passed".into()));
-        assert!(matches!(started, Err(StartError::NotRecovered)), "{field}: {started:?}");
-    }
-}
-
 #[test]
 fn contacts_and_the_limit_of_learners_may_be_changed_before_the_start() {
     let mut log = MemStore::new();
-    let mut recovered = found(&mut log);
-    recovered.contacts[0].peer_urls = vec!["http://127.0.0.1:2".into()];
-    recovered.cluster = recovered.cluster.with_max_learners(3);
-    recovered.promised = Duration::from_millis(1);
+    let mut recovered = bootstrap(&mut log);
+    recovered.set_contacts(vec![Member::new(recovered.id, ["http://127.0.0.1:2"])]);
+    recovered.set_max_learners(3);
+    recovered.set_promised(Duration::from_millis(1));
     let node = start(config(), recovered, log).expect("these fields do not describe the log");
     assert_eq!(node.propose("one").wait().expect("applied").output, 1);
     node.shutdown();
@@ -299,7 +267,7 @@ fn undecodable_metadata_is_an_error_and_is_not_overwritten() {
     let (no_protobuf, version_two) = (&b"\xff"[..], &b"\x08\x02"[..]);
     for metadata in [no_protobuf, version_two] {
         let mut log = MemStore::new();
-        let mut recovered = found(&mut log);
+        let mut recovered = bootstrap(&mut log);
         let batch = LogBatch { metadata: Some(metadata.into()), ..LogBatch::default() };
         log.append(&batch).expect("metadata is opaque to the log");
         for (call, result) in [
@@ -319,7 +287,8 @@ fn undecodable_metadata_is_an_error_and_is_not_overwritten() {
 #[cfg(feature = "wal")]
 #[test]
 fn a_segment_must_exceed_the_largest_request_by_its_headers() {
-    use oarlock_raftnode::{WalOptions, wal::testing::SimDisk};
+    use oarlock_raftnode::storage::WalOptions;
+    use oarlock_raftnode::wal::testing::SimDisk;
     const REQUEST: usize = 64 << 10;
     const HEADROOM: usize = 32 << 10;
     const NAMES_AND_URLS: usize = 8 << 10;
@@ -332,6 +301,7 @@ fn a_segment_must_exceed_the_largest_request_by_its_headers() {
         let recovered = boot(&mut log, &MemSnapshots::new(), &Boot::New { id, cluster });
         start(config().max_request_bytes(REQUEST), recovered.expect("the log boots"), log)
     };
+
     let refused = start_with_segments(REQUEST).expect_err("no room for the headers");
     assert!(
         matches!(refused, StartError::Config(ConfigError::RequestBeyondLog { .. })),
@@ -347,7 +317,7 @@ fn a_port_in_use_is_named_once_however_the_error_is_printed() {
     let address = taken.local_addr().expect("bound");
     let cause = std::net::TcpListener::bind(address).expect_err("in use");
     let mut log = MemStore::new();
-    let recovered = found(&mut log);
+    let recovered = bootstrap(&mut log);
     let identity = recovered.identity();
     let builder =
         NodeBuilder::new(config(), recovered, Box::new(log), Arc::new(MemSnapshots::new()));
@@ -363,7 +333,8 @@ fn a_port_in_use_is_named_once_however_the_error_is_printed() {
 
 #[test]
 fn the_debug_of_an_error_is_its_advice_and_its_causes() {
-    use oarlock_raftnode::{ChangeMembersError, membership, transport, wal};
+    use oarlock_raftnode::error::ChangeMembersError;
+    use oarlock_raftnode::{membership, transport, wal};
     let disk = || std::io::Error::other("no disk");
     let shown = |error: &dyn std::error::Error| format!("{error:?}");
 

@@ -8,13 +8,13 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
 use assert_matches::assert_matches;
+use oarlock_raftnode::apply::{ApplyQueue, Step};
 use oarlock_raftnode::bootstrap::{Boot, boot_or_restart};
+use oarlock_raftnode::storage::WalOptions;
 use oarlock_raftnode::transport::MemNetwork;
-use oarlock_raftnode::{
-    ApplyQueue, Config, NodeBuilder, NodeEnd, NodeHandle, SnapshotView, Step, WalOptions,
-};
+use oarlock_raftnode::{Config, NodeBuilder, NodeEnd, NodeHandle, SnapshotView};
 
-use crate::support::{PATIENCE, config, founders, take_snapshot, wait_for};
+use crate::support::{WAIT_TIMEOUT, config, founders, take_snapshot, wait_for};
 
 fn start(dir: &Path, config: Config) -> (NodeHandle<()>, ApplyQueue<()>) {
     let mut log = WalOptions::new(dir).segment_size(64 << 10).open_or_create().expect("not locked");
@@ -45,7 +45,7 @@ struct Endless(Sender<bool>);
 impl SnapshotView for Endless {
     fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
         let (began, mut written) = (Instant::now(), Ok(()));
-        while written.is_ok() && began.elapsed() < PATIENCE {
+        while written.is_ok() && began.elapsed() < WAIT_TIMEOUT {
             std::thread::sleep(Duration::from_millis(1));
             written = to.write_all(&[0; 1024]);
         }
@@ -58,7 +58,7 @@ impl SnapshotView for Endless {
 fn a_stop_interrupts_a_restore() {
     let dir = tempfile::tempdir().expect("a directory");
     let (node, mut queue) = start(dir.path(), config());
-    let taken = node.snapshot_now(PATIENCE);
+    let taken = node.snapshot_now(WAIT_TIMEOUT);
     take_snapshot(&mut queue, Short);
     taken.wait().expect("taken");
     drop((queue, node));
@@ -80,7 +80,7 @@ fn a_stop_interrupts_the_writing_of_a_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");
     let (node, mut queue) = start(dir.path(), config());
     let (report, is_interrupted) = channel();
-    let taken = node.snapshot_now(PATIENCE);
+    let taken = node.snapshot_now(WAIT_TIMEOUT);
     take_snapshot(&mut queue, Endless(report));
     drop((queue, node));
     assert_eq!(is_interrupted.recv(), Ok(true), "written on after the stop");
@@ -101,7 +101,7 @@ fn a_state_machine_that_hangs_does_not_keep_the_directory_locked() {
             WalOptions::new(dir.path()).open().expect("not locked");
             return;
         }
-        assert!(timeout < PATIENCE, "locked for longer than `shutdown` waits");
+        assert!(timeout < WAIT_TIMEOUT, "locked for longer than `shutdown` waits");
         timeout *= 4;
     }
 }

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use oarlock_raftnode::{ProposeError, ReadError, Role};
+use oarlock_raftnode::status::Role;
+use oarlock_raftnode::{ProposeError, ReadError};
 
 use crate::support::{self, TestCluster, config, wait_for};
 
@@ -35,16 +36,18 @@ fn a_leader_that_is_cut_off_is_not_told_that_it_leads() {
     let asked = cluster.handle(leader).confirm_leadership_by(soon);
     let proposed = cluster.handle(leader).propose_in_term(term, "lost");
     assert_eq!(asked.wait(), Err(ReadError::TimedOut), "nobody has confirmed it");
+
     let asked = cluster.handle(leader).confirm_leadership();
     wait_for("another leader", || {
         let others = cluster.ids().into_iter().filter(|id| *id != leader);
         others.into_iter().find(|id| cluster.handle(*id).vitals().role == Role::Leader)
     });
     cluster.network.heal();
+
     // Both requests end when the member learns of the new leader, long before their deadlines.
-    let asked = asked.wait_timeout(support::PATIENCE).expect("it is told");
+    let asked = asked.wait_timeout(support::WAIT_TIMEOUT).expect("it is told");
     assert!(matches!(asked, Err(ReadError::NotLeader { .. })), "{asked:?}");
-    let proposed = proposed.wait_timeout(support::PATIENCE).expect("it is told");
+    let proposed = proposed.wait_timeout(support::WAIT_TIMEOUT).expect("it is told");
     assert!(
         matches!(proposed, Err(ProposeError::NotLeaderInTerm { term: over, .. }) if over == term),
         "{proposed:?}"

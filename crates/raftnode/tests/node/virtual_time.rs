@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::hosted::{Hosted, Job, JobKind, Runtime, Work};
+use oarlock_raftnode::requests::Question;
+use oarlock_raftnode::status::Role;
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::{
     Envelope, Handler, Identity, PeerError, PeerInfo, SnapshotDone, SnapshotEnvelope, Stats,
     Transport,
 };
-use oarlock_raftnode::{
-    Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle, Pending, Question, Role,
-};
+use oarlock_raftnode::{Config, NodeBuilder, NodeHandle, Pending};
 use parking_lot::Mutex;
 
 use crate::support::{Journal, founders, lines};
@@ -180,7 +181,7 @@ pub(crate) struct VirtualCluster {
 }
 
 impl VirtualCluster {
-    /// Founds a cluster whose first member leads.
+    /// Bootstraps a cluster whose first member leads.
     pub(crate) fn new(config: &Config) -> Self {
         lines::install();
         let clock = Arc::new(Mutex::new(Instant::now()));

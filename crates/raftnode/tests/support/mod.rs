@@ -6,13 +6,17 @@ use std::io::{Read, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub(crate) use oarlock_ports::wait_for;
+use oarlock_raftnode::apply::Fingerprint;
 use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::error::{Busy, ChangeMembersError};
 use oarlock_raftnode::membership::{Change, Cluster, Member};
+use oarlock_raftnode::status::Role;
+use oarlock_raftnode::storage::{LogStore, MemSnapshots, MemStore};
 use oarlock_raftnode::transport::{Identity, MemNetwork};
 use oarlock_raftnode::{
-    ApplyError, Busy, ChangeMembersError, Committed, Config, Fingerprint, LogStore, MemSnapshots,
-    MemStore, NodeBuilder, NodeEnd, NodeHandle, ProposeError, RestoreError, Role, SnapshotId,
-    SnapshotView, StateMachine,
+    ApplyError, Committed, Config, NodeBuilder, NodeEnd, NodeHandle, ProposeError, RestoreError,
+    SnapshotId, SnapshotView, StateMachine,
 };
 use parking_lot::Mutex;
 
@@ -25,7 +29,7 @@ pub(crate) mod trace;
 /// How long a test waits for anything at all.
 ///
 /// Tests that are to fail, because a bug is planted, mostly fail by waiting in vain.
-pub(crate) const PATIENCE: Duration =
+pub(crate) const WAIT_TIMEOUT: Duration =
     Duration::from_secs(if option_env!("OARLOCK_PLANTED").is_some() { 5 } else { 20 });
 
 /// A timeout that no test waits for.
@@ -96,6 +100,10 @@ impl StateMachine for Journal {
         *self.lines.lock() = text.lines().map(str::to_string).collect();
         Ok(())
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 /// One member: its disk survives its node.
@@ -127,17 +135,18 @@ pub(crate) struct TestCluster {
 
 pub(crate) fn config() -> Config {
     // Long enough election timeouts that a machine with other things to do does not depose leaders.
-    Config::new().heartbeat_interval(Duration::from_millis(20)).election_ticks(50).seed(7)
+    let config = Config::new().heartbeat_interval(Duration::from_millis(20)).election_ticks(50);
+    config.seed(7).founding_delay(Duration::ZERO)
 }
 
 /// For a test that needs one leader throughout, which it [elects](TestCluster::elect): no election timeout ends within
-/// the test's patience.
+/// the test's timeout.
 pub(crate) fn config_without_elections() -> Config {
     config().election_ticks(1500)
 }
 
 impl TestCluster {
-    /// Founds a cluster of `count` members and waits for nothing.
+    /// Bootstraps a cluster of `count` members and waits for nothing.
     pub(crate) fn new(count: usize, config: Config) -> Self {
         lines::install();
         let list: Vec<(String, [String; 1])> =
@@ -381,19 +390,6 @@ pub(crate) fn member(id: u64) -> Member {
     Member { id, peer_urls: vec![format!("http://joiner{id}:1")], ..Member::default() }
 }
 
-/// Waits until `found` finds something; names what was missing when it does not come.
-#[track_caller]
-pub(crate) fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = found() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
-        std::thread::sleep(Duration::from_millis(2));
-    }
-}
-
 /// Makes a call that must not hang, on a thread that is left behind if it does.
 #[track_caller]
 pub(crate) fn returns<T: Send + 'static>(
@@ -407,7 +403,7 @@ pub(crate) fn returns<T: Send + 'static>(
 
 /// Applies entries until a snapshot is due, and begins that with `view`.
 pub(crate) fn take_snapshot(
-    queue: &mut oarlock_raftnode::ApplyQueue<()>,
+    queue: &mut oarlock_raftnode::apply::ApplyQueue<()>,
     view: impl SnapshotView + 'static,
 ) {
     while !queue.snapshot_due(0) {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use oarlock_raftnode::raft::eraftpb::Entry;
-use oarlock_raftnode::{LogBatch, LogError, LogReader, LogState, LogStore, MemStore};
+use oarlock_raftnode::storage::{LogBatch, LogError, LogReader, LogState, LogStore, MemStore};
 
 /// Reads entries from `low` up to `high`, of so many bytes, of the log underneath.
 pub(crate) type Read =

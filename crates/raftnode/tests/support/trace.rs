@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use oarlock_raftnode::NodeEnd;
+use oarlock_raftnode::status::{Observer, Vitals};
+use oarlock_raftnode::storage::{LogBatch, LogError, LogReader, LogState, LogStore, MemStore};
 use oarlock_raftnode::transport::{
     Envelope, Lane, MemTransport, PeerError, SnapshotDone, SnapshotEnvelope, Stats, Transport,
-};
-use oarlock_raftnode::{
-    LogBatch, LogError, LogReader, LogState, LogStore, MemStore, NodeEnd, Observer, Vitals,
 };
 use parking_lot::{Condvar, Mutex};
 

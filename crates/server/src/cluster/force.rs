@@ -1,8 +1,10 @@
-//! The flags of a rescue (M18).
+//! The flags of a rescue (M18), and the revisions that it skips (D9).
 
+use oarlock_etcd_api::KvMachine;
 use oarlock_etcd_config::{Config, ForceNew, TailChoice};
 use oarlock_membership::UncommittedTail;
-use oarlock_raftnode::bootstrap::Standalone;
+use oarlock_raftnode::bootstrap::{Recovered, ReplayError, Standalone, rescue_into_snapshot};
+use oarlock_raftnode::storage::WalStore;
 
 use crate::exit::{Failure, Kind};
 
@@ -13,10 +15,35 @@ pub(crate) fn no_data(config: &Config) -> Failure {
         .help("give the --data-dir of the survivor, or take the flag out")
 }
 
+/// Rescues the member, and skips the revisions that the lost members may have given out. `None` if `force` skips none.
+pub(crate) fn rescue_with_bump(
+    log: &mut WalStore,
+    options: Standalone,
+    force: ForceNew,
+) -> Result<Option<Recovered>, ReplayError> {
+    if force.bump_revision == 0 {
+        return Ok(None);
+    }
+
+    let machine = KvMachine::default().replaying_through(u64::MAX); // no change of users is news
+    let snapshots = log.snapshots();
+    let mut revision = 0;
+    let recovered = rescue_into_snapshot(log, &*snapshots, options, machine, |machine| {
+        revision = machine.skip_revisions(force.bump_revision)?;
+        Ok(())
+    })?;
+
+    log::warn!(
+        target: "oarlock_server::start",
+        "the rescued member goes on from revision {revision}, and all earlier ones count as compacted"
+    );
+    Ok(Some(recovered))
+}
+
 /// Converts the flags into the library's type.
 pub(crate) fn standalone(force: ForceNew) -> Standalone {
     let tail = uncommitted_tail(force.tail);
-    Standalone { tail, keep_cluster_id: force.keep_cluster_id, again: false }
+    Standalone { tail, keep_cluster_id: force.keep_cluster_id, again: false, applied: None }
 }
 
 /// Converts the flag into the library's type.

@@ -1,4 +1,4 @@
-//! Decides at which levels a member founds its cluster (L11).
+//! Decides at which levels a member bootstraps its cluster (L11).
 
 use oarlock_membership::Levels;
 
@@ -10,7 +10,7 @@ use crate::exit::{Failure, Kind};
 /// They are part of the cluster's id, so no later version may change them: its founders would derive another one.
 pub(crate) const LEVELS: Levels = Levels::new(1, 1);
 
-/// All levels at which a server founds, ascending: those of earlier releases, and what `--max-levels` leaves
+/// All levels at which a server bootstraps, ascending: those of earlier releases, and what `--max-levels` leaves
 /// of [`LEVELS`]. Library level 0 has no entry that could name a machine level.
 pub(crate) const POSSIBLE: [Levels; 3] = [Levels::ZERO, Levels::new(1, 0), LEVELS];
 
@@ -55,7 +55,7 @@ mod tests {
 
     /// The answer of a founder at `levels`, in whose cluster the members `served` have published their client URLs.
     fn answer(levels: Levels, served: &[&str]) -> Option<Cluster> {
-        let mut cluster = founders("t").founded_at(levels);
+        let mut cluster = founders("t").bootstrapped_at(levels);
         for name in served {
             cluster.update_attributes(id(name), name, &["http://x:2".into()]).expect("a member");
         }
@@ -102,13 +102,13 @@ mod tests {
         }
     }
 
-    /// The id of the cluster that the member `a` founds. It is derived from the levels too.
-    fn found(max_levels: Levels, answers: [Option<Cluster>; 2]) -> Result<u64, Failure> {
+    /// The id of the cluster that the member `a` bootstraps. It is derived from the levels too.
+    fn bootstrap(max_levels: Levels, answers: [Option<Cluster>; 2]) -> Result<u64, Failure> {
         let urls = ["a", "b", "c"].map(|name| format!("http://{name}:1"));
         let intent = Intent {
             token: "t".into(),
             founding_delay: Duration::ZERO,
-            founding_levels: levels(max_levels),
+            bootstrap_levels: levels(max_levels),
             adoptable_levels: POSSIBLE.into(),
             ..Intent::new(Goal::Found, &urls[0], &urls, max_levels)
         };
@@ -128,8 +128,12 @@ mod tests {
     fn the_first_founder_begins_with_leases_unless_it_is_capped() {
         assert_eq!(LEVELS.to_string(), "1.1", "in this and every later version");
         for (cap, expected) in [("9.9", "1.1"), ("3.0", "1.0"), ("0.1", "0.0"), ("0.0", "0.0")] {
-            let cluster = found(cap.parse().expect("levels"), [None, None]).expect("no objection");
-            assert_eq!(cluster, founders("t").founded_at(expected.parse().expect("levels")).id());
+            let cluster =
+                bootstrap(cap.parse().expect("levels"), [None, None]).expect("no objection");
+            assert_eq!(
+                cluster,
+                founders("t").bootstrapped_at(expected.parse().expect("levels")).id()
+            );
         }
     }
 
@@ -141,10 +145,10 @@ mod tests {
             ([answer(LEVELS, &[]), answer(OLD, &[])], OLD),
             ([answer(LEVELS, &["b"]), answer(OLD, &[])], LEVELS),
         ] {
-            let cluster = found(Levels::ALL, answers).expect("the same cluster");
-            assert_eq!(cluster, founders("t").founded_at(expected).id(), "L11");
+            let cluster = bootstrap(Levels::ALL, answers).expect("the same cluster");
+            assert_eq!(cluster, founders("t").bootstrapped_at(expected).id(), "L11");
         }
-        let capped = found(OLD, [answer(LEVELS, &[]), None]).expect_err("above its cap");
+        let capped = bootstrap(OLD, [answer(LEVELS, &[]), None]).expect_err("above its cap");
         assert!(capped.text().contains("--max-levels=0.0"), "{}", capped.text());
     }
 
@@ -152,10 +156,10 @@ mod tests {
     fn a_wiped_member_is_refused_at_whichever_levels_its_cluster_began() {
         for (levels, cap) in [(LEVELS, Levels::ALL), (OLD, Levels::ALL), (LEVELS, OLD)] {
             let answers = [answer(OLD, &["b"]), answer(levels, &["a"])];
-            let refused = found(cap, answers).expect_err("it has run before");
+            let refused = bootstrap(cap, answers).expect_err("it has run before");
             assert!(refused.text().contains("already been bootstrapped"), "{}", refused.text());
         }
-        let strangers = found(Levels::ALL, [Some(founders("other")), None]);
+        let strangers = bootstrap(Levels::ALL, [Some(founders("other")), None]);
         assert_eq!(strangers.expect_err("another token").kind(), Kind::NotMember);
     }
 }

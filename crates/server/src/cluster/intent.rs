@@ -26,17 +26,16 @@ pub(crate) fn of(config: &Config) -> Intent {
         urls: own_urls(config),
         members: config.initial_cluster.clone(),
         token: config.token.clone(),
-        founding_levels: founding::levels(config.max_levels),
+        bootstrap_levels: founding::levels(config.max_levels),
         adoptable_levels: founding::POSSIBLE.into(),
         reads: supported_levels(MAX_LEVEL).lower(config.max_levels),
         application: None,
+        restored_term: 1,
+        awaits_all_founders: !config.bootstraps_with_majority,
         replaces: config.self_repair,
         repairs: config.self_repair,
         creates_log_first: false,
-        recheck: match config.initial_state {
-            InitialState::New => Recheck::Never,
-            InitialState::Existing => Recheck::SoleFounder,
-        },
+        recheck: Recheck::AlwaysAlone,
         rescue_guard: RescueGuard::Ignore,
         founding_delay: config.founding_delay.unwrap_or(Survey::FOUNDING_DELAY),
         timeout: Some(REPLACEMENT_TIMEOUT),
@@ -55,13 +54,12 @@ fn own_urls(config: &Config) -> Vec<String> {
 }
 
 fn goal(config: &Config) -> Goal {
-    let has_served = etcd_data::has_lost_imported_log(&config.data_dir); // such a member never founds again (D5)
+    let has_served = etcd_data::has_lost_imported_log(&config.data_dir); // such a member never bootstraps again (D5)
     let may_found = config.initial_state == InitialState::New && !has_served;
     let has_peers = config.discovery.is_some() || !config.other_peer_urls().is_empty();
     match config.force_new {
         Some(order) => Goal::Rescue(Rescue {
             options: Standalone { again: true, ..force::standalone(order) },
-            applied: None,
             asks: !config.skip_rescue_check,
         }),
         None if config.self_repair && has_peers => Goal::Enter { may_found },
@@ -103,6 +101,7 @@ pub(crate) fn failure(config: &Config, goal: Goal, refused: Refused<Failure>) ->
     match refused.not_repaired {
         Some(reason) if has_peers => failure
             .context(format_args!("the member does not repair itself, because {reason}"))
+            .caused_by(&reason)
             .help("correct that if you can, and start again, or do it by hand")
             .remedy(Remedy::SaveAndReplace),
         _ => failure,
@@ -116,6 +115,17 @@ fn in_terms_of_flags(config: &Config, goal: Goal, error: SetupError) -> Failure 
         }
         SetupError::NothingToRescue { .. } => force::no_data(config),
         SetupError::Unwelcome(_) => Failure::from(error).at(&config.data_dir, None),
+        SetupError::AloneBesideOther { .. } => {
+            warn_of_list(config);
+            Failure::from_error(Kind::NotMember, &error)
+                .at(&config.data_dir, None)
+                .help(
+                    "to give up this member's data instead, save it with `oarlock snapshot export`, move its data \
+                     directory aside, add the member to the other cluster (etcdctl member add), and start it with \
+                     --initial-cluster-state existing. For a new, empty cluster, stop all members, and move all their \
+                     data directories aside",
+                )
+        }
         SetupError::NoMembers => Failure::new(
             Kind::Usage,
             "--initial-cluster lists no other member that could be asked about the cluster",
@@ -131,5 +141,18 @@ fn in_terms_of_flags(config: &Config, goal: Goal, error: SetupError) -> Failure 
              `oarlock snapshot restore`",
         ),
         other => other.into(),
+    }
+}
+
+/// Warns a sole member whose flags list others.
+pub(crate) fn warn_of_list(config: &Config) {
+    let others = config.other_peer_urls().join(", ");
+    if !others.is_empty() {
+        log::warn!(
+            target: "oarlock_server::serve",
+            "this member runs alone, although --initial-cluster also lists {others}: that flag does not change a \
+             member that has data. To keep this data, add the others to this cluster (etcdctl member add). To \
+             bootstrap a new cluster with them, stop all, and move their data directories aside"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The other members, as a starting member sees them: founding or joining with them, going on without them, being
+//! The other members, as a starting member sees them: bootstrap or joining with them, going on without them, being
 //! replaced by them, and their addresses.
 
 pub(crate) mod force;

@@ -1,11 +1,12 @@
 //! Members whose peer URLs are not those that the cluster lists (M8).
 
-use std::{thread, time::Duration};
+use std::time::Duration;
 
 use oarlock_etcd_api::CommandResult;
 use oarlock_etcd_config::shell_word;
 use oarlock_membership::{Cluster, Member, same_urls};
-use oarlock_raftnode::{NodeHandle, Observer};
+use oarlock_raftnode::NodeHandle;
+use oarlock_raftnode::status::Observer;
 
 /// The URLs that `--moved-members` has for a member, by its id in hexadecimal or by its name.
 pub(crate) fn new_urls(moved: &[(String, Vec<String>)], member: &Member) -> Vec<String> {
@@ -24,31 +25,20 @@ fn names_a_member(entry: &(String, Vec<String>), cluster: &Cluster) -> bool {
     cluster.members().any(|member| !new_urls(std::slice::from_ref(entry), member).is_empty())
 }
 
-/// Warns of entries of `--moved-members` that have no effect, once the log is applied up to `commit`. They are no
+/// Warns of entries of `--moved-members` that have no effect, once the committed entries are applied. They are no
 /// error: later entries may add or name the member.
-pub(crate) fn warn_of_unknown(
-    moved: &[(String, Vec<String>)],
-    node: &NodeHandle<CommandResult>,
-    commit: u64,
+pub(crate) async fn warn_of_unknown(
+    moved: Vec<(String, Vec<String>)>,
+    node: NodeHandle<CommandResult>,
 ) {
     if moved.is_empty() {
         return;
     }
 
-    let moved = moved.to_vec();
-    let node = node.clone();
-    let builder = thread::Builder::new().name("oarlock-moves".into());
-    drop(builder.spawn(move || warn_once_applied(&moved, &node, commit)));
-}
-
-fn warn_once_applied(
-    moved: &[(String, Vec<String>)],
-    node: &NodeHandle<CommandResult>,
-    commit: u64,
-) {
-    let is_applied = node.until_applied(commit, Duration::from_secs(600)).wait().is_ok();
+    let is_applied =
+        node.until_applied(node.vitals().commit, Duration::from_secs(600)).await.is_ok();
     let cluster = node.cluster();
-    let unknown = unknown(moved, &cluster);
+    let unknown = unknown(&moved, &cluster);
     if !is_applied || unknown.is_empty() {
         return;
     }

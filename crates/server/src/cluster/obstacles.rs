@@ -3,7 +3,8 @@
 use std::{fs, os::unix::fs::MetadataExt, path::Path, sync::Arc, time::Duration};
 
 use oarlock_etcd_api::NodeParts;
-use oarlock_etcd_config::Config;
+use oarlock_etcd_config::{Config, ListCheck};
+use oarlock_grpc::run_job;
 use oarlock_membership::Cluster;
 
 use super::repair;
@@ -29,20 +30,25 @@ pub(crate) fn watch(config: &Config, node: &NodeParts) {
     let metrics = node.metrics.clone();
     let handle = node.handle.clone();
     let state = node.published.clone();
+    let list = Arc::new(ListCheck::default());
     let find = move || {
         let set_aside = disk.set_aside_dir();
         metrics.report_set_aside(set_aside.is_some());
         if !config.self_repair {
             return Vec::new();
         }
-        obstacles(&config, &handle.cluster(), state.are_users_enabled(), set_aside.as_deref())
+        let cluster = handle.cluster();
+        let mut found =
+            obstacles(&config, &cluster, state.are_users_enabled(), set_aside.as_deref());
+        found.extend(list.advice(&config, &cluster));
+        found
     };
 
     tokio::spawn(async move {
         let mut known = Vec::new();
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let Ok(found) = tokio::task::spawn_blocking(find.clone()).await else { return };
+            let Ok(found) = run_job(find.clone()).await else { continue };
             for obstacle in found.iter().filter(|obstacle| !known.contains(*obstacle)) {
                 log::warn!(target: "oarlock_server::start", "--self-repair would fail: {obstacle}");
             }

@@ -4,7 +4,7 @@ use std::{ffi::OsStr, path::Path, sync::Arc};
 
 use oarlock_admission::setup::{DataDir, Disk, JoinRules, SetupError};
 use oarlock_etcd_api::PublishedState;
-use oarlock_etcd_config::{Config, member_dir};
+use oarlock_etcd_config::{Config, Invitations, member_dir};
 use oarlock_membership::Member;
 use oarlock_wal::RealVfs;
 
@@ -47,23 +47,14 @@ pub(crate) fn rules(config: &Config, members: &[Member], state: PublishedState) 
         return JoinRules::default();
     }
 
-    let listed = match config.with_discovered_members() {
-        Ok(config) => config.invited_peer_urls(members),
-        Err(error) => {
-            log::warn!(
-                target: "oarlock_server::start",
-                "no other member can repair itself through this one: {}", error.message
-            );
-            Vec::new()
-        }
-    };
-
+    let invitations = Invitations::new(config, members);
     let has_tls = config.checks_peers();
     // Whoever holds a member's address would read everything.
     let veto = move || (!has_tls && state.are_users_enabled()).then(|| NEEDS_TLS.to_owned());
     JoinRules {
         is_open: false,
-        listed,
+        listed: Vec::new(),
+        invites: Some(Arc::new(move |urls| invitations.include(urls))),
         replaces: true,
         repairs: true,
         has_tls,

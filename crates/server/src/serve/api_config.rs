@@ -35,6 +35,7 @@ pub(super) fn of(config: &Config, users: UsersConfig) -> ApiConfig {
         backup_dir: config.data_dir.clone(),
         lease_checkpoints: config.lease_checkpoints,
         extensive_metrics: config.extensive_metrics,
+        slow_request: config.slow_request,
         users,
     }
 }
@@ -45,11 +46,15 @@ pub(super) fn users(config: &flags::UsersConfig) -> Result<UsersConfig, Failure>
         flags::TokenKind::Simple { ttl } => TokenKind::Simple { ttl: *ttl },
         flags::TokenKind::Jwt { method, private_key, public_key, ttl } => {
             let jwt = Jwt::load(method, private_key.as_deref(), public_key.as_deref(), *ttl);
-            TokenKind::Jwt(
-                jwt.map_err(|error| Failure::new(Kind::Usage, error).context("--auth-token"))?,
-            )
+            TokenKind::Jwt(jwt.map_err(|error| {
+                Failure::from_error(Kind::Usage, &error).context("--auth-token")
+            })?)
         }
     };
-    let flags::UsersConfig { bcrypt_cost, names_from_certificates, strict_check, .. } = *config;
-    Ok(UsersConfig { tokens, bcrypt_cost, names_from_certificates, strict_check })
+    Ok(UsersConfig {
+        tokens,
+        bcrypt_cost: config.bcrypt_cost,
+        names_from_certificates: config.names_from_certificates,
+        strict_check: config.strict_check,
+    })
 }

@@ -11,11 +11,12 @@ use std::{
 use oarlock_admission::setup::{Disk, MemberList, Program};
 use oarlock_etcd_api::{Metrics, Preload};
 use oarlock_etcd_config::{Config, etcd_data, wal_dir};
-use oarlock_raftnode::WalStore;
-use oarlock_wal::{PacedVfs, Vfs};
+use oarlock_raftnode::bootstrap::{Recovered, ReplayError, Standalone};
+use oarlock_raftnode::storage::WalStore;
+use oarlock_wal::{Vfs, vfs::PacedVfs};
 
 use crate::{
-    cluster::{obstacles, repair},
+    cluster::{force::rescue_with_bump, obstacles, repair},
     exclusion::{DirLock, unfinished},
     exit::{Failure, Kind},
     tools,
@@ -138,6 +139,16 @@ impl Program for ServerProgram<'_> {
         );
     }
 
+    fn rescue(
+        &mut self,
+        log: &mut WalStore,
+        options: Standalone,
+    ) -> Result<Option<Recovered>, ReplayError> {
+        let Some(force) = self.config.force_new else { return Ok(None) };
+        self.preload = None; // the rescue may replace that snapshot
+        rescue_with_bump(log, options, force)
+    }
+
     fn import(&mut self, log: &mut WalStore) -> Result<(), Failure> {
         if let Some(import) = self.import.take() {
             import.write(self.config, log)?;
@@ -212,6 +223,7 @@ fn unusable_data_dir(dir: &Path, error: &std::io::Error) -> Failure {
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let usual = "choose a directory that the user of oarlock may write to";
     Failure::new(Kind::Io, format_args!("cannot use {} as --data-dir: {error}", dir.display()))
+        .caused_by(error)
         .at(dir, None)
         .help(oarlock_etcd_config::file_advice(error, usual))
 }

@@ -37,7 +37,9 @@ pub(crate) fn listen(
             continue;
         }
 
-        let listener = open_url(url, urls).map_err(|cause| failure(flag, url, cause))?;
+        let Some(listener) = open_url(url, urls).map_err(|cause| failure(flag, url, cause))? else {
+            continue;
+        };
         if begin == Begin::Now {
             listener.listen().map_err(|error| failure(flag, url, (error, None)))?;
         }
@@ -54,20 +56,22 @@ fn bound_url(flag: &str, url: &ListenUrl, listener: &ListenSocket) -> Result<Lis
     Ok(url.bound_to(address.port()))
 }
 
-fn open_url(url: &ListenUrl, all: &[ListenUrl]) -> Result<ListenSocket, BindError> {
+fn open_url(url: &ListenUrl, all: &[ListenUrl]) -> Result<Option<ListenSocket>, BindError> {
     match &url.address {
         ListenAddress::Tcp(address) => {
             // `[::]` serves IPv4 too, unless an IPv4 address has the same port.
             let mut addresses = all.iter().filter_map(ListenUrl::tcp);
             let only_v6 = addresses.any(|other| other.is_ipv4() && other.port() == address.port());
-            ListenSocket::on_port(*address, only_v6)
+            ListenSocket::on_port_or_ipv4(*address, only_v6)
         }
-        ListenAddress::Unix(file) => ListenSocket::in_file(file),
+        ListenAddress::Unix(file) => ListenSocket::in_file(file).map(Some),
     }
 }
 
 fn failure(flag: &str, url: &ListenUrl, (error, holder): BindError) -> Failure {
-    let failure = |kind| Failure::new(kind, format_args!("cannot listen on {}: {error}", url.url));
+    let failure = |kind| {
+        Failure::new(kind, format_args!("cannot listen on {}: {error}", url.url)).caused_by(&error)
+    };
     match (error.kind(), holder) {
         (_, Some(Holder::Connection | Holder::TimeWait)) => failure(Kind::InUse).help(format!(
             "nobody listens there, but an outgoing connection uses the port: start again later, and keep the port \
@@ -80,7 +84,10 @@ fn failure(flag: &str, url: &ListenUrl, (error, holder): BindError) -> Failure {
             "a socket needs a path of at most 107 bytes, in a directory that this user may write to: change {flag}"
         )),
         (io::ErrorKind::AddrNotAvailable, _) => {
-            failure(Kind::Usage).help(format!("this machine has no such address: change {flag}"))
+            // DHCP or a VPN may yet assign it, and a supervisor tries again after this code.
+            failure(Kind::Io).help(format!(
+                "this machine has no such address: start again when it has, or change {flag}"
+            ))
         }
         (io::ErrorKind::PermissionDenied, _) => {
             failure(Kind::Usage).help(format!("ports below 1024 are for root: change {flag}"))

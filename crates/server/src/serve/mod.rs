@@ -2,26 +2,30 @@
 
 mod api_config;
 mod data_dir;
+mod founders;
+mod last_copy;
 mod listen;
-mod memory_limit;
 mod ports;
 mod process;
 pub(crate) use process::run;
 mod service_manager;
 mod start;
 
-use std::{io, pin::Pin, thread, time::Duration};
+use std::{convert::Infallible, future::pending, io, pin::Pin, sync::Arc, time::Duration};
 
 use oarlock_etcd_api::{ClientPorts, CommandResult, EtcdApi, Metrics, NodeParts, UsersConfig};
-use oarlock_etcd_config::{Config, ListenUrl};
-use oarlock_grpc::{ConnectionSlots, ConnectionThreads};
+use oarlock_etcd_config::{Config, ListenUrl, memory_limit, ownership};
+use oarlock_grpc::{
+    ConnectionSlots, ConnectionThreads, JobError, ListenerGuard, run_job, start_workers,
+};
 use oarlock_raftnode::NodeHandle;
-use tokio::{runtime, sync::oneshot, time::timeout};
+use tokio::time::timeout;
 
+use self::{founders::FounderWait, last_copy::LastCopy};
 use crate::{
-    cluster::{intent, obstacles, repair},
+    cluster::{intent, moved_members, obstacles, repair},
     exit::{Failure, Kind},
-    fault, ownership,
+    fault,
 };
 
 /// How long the threads of the API may take to end, after the node has stopped.
@@ -43,7 +47,8 @@ pub(crate) trait Owner {
     /// Begins to watch for the request to stop. Called once, within the runtime.
     fn stop_request(&mut self) -> Result<StopRequest, Failure>;
 
-    /// The ports answer. `config` has the ports that the system has chosen.
+    /// The ports answer, or queue their clients while other founders are awaited. It may be called again. `config` has
+    /// the ports that the system has chosen.
     fn listening(&mut self, config: &Config);
 
     /// A write would be served in full.
@@ -55,10 +60,16 @@ pub(crate) trait Owner {
 /// # Errors
 /// What prevented the start, or ended the node; see [`Kind`].
 pub(crate) fn run_for<O: Owner>(owner: &mut O, config: &Config) -> Result<(), Failure> {
-    run_with_repairs(owner, config).map_err(|failure| ownership::explain(failure, config))
+    run_with_repairs(owner, config).map_err(|failure| {
+        match failure.is_denied.then(|| ownership::explain(failure.text(), config)).flatten() {
+            Some(found) => failure.context(found.cause).help(found.help),
+            None => failure,
+        }
+    })
 }
 
 fn run_with_repairs<O: Owner>(owner: &mut O, config: &Config) -> Result<(), Failure> {
+    log::info!("oarlock {} starts as member {}", env!("CARGO_PKG_VERSION"), config.name);
     let metrics = Metrics::new(config.quota_bytes)
         .map_err(|error| Failure::from_error(Kind::Internal, &error))?;
     let users = check_settings(config)?;
@@ -92,15 +103,14 @@ struct Run {
 fn run_once<O: Owner>(owner: &mut O, run: &mut Run) -> Result<(), Failure> {
     let Run { config, users, metrics, stop, damage } = run;
 
-    let mut runtime = runtime::Builder::new_multi_thread();
-    if let Some(cores) = O::CORES {
-        runtime.worker_threads(cores);
-    }
-    let runtime = runtime.thread_name("oarlock-api").enable_all().build().map_err(no_threads)?;
+    let runtime = start_workers(O::CORES).map_err(no_threads)?;
 
     let slots = owner.slots()?;
     // Opens the sockets before the log. A second server that is started by mistake then changes nothing.
     let (peer_ports, client_ports) = ports::open(config, slots)?;
+    metrics.report_certificates("client", client_ports.clients.tls.as_ref());
+    let lent = ListenerGuard::new(peer_ports.iter().map(|(listener, _)| listener))
+        .map_err(|error| Failure::new(Kind::Io, error).context("cannot listen for peers"))?;
 
     // From here on, so that a stop also works while a long log is being read.
     let mut stop = match stop {
@@ -108,29 +118,42 @@ fn run_once<O: Owner>(owner: &mut O, run: &mut Run) -> Result<(), Failure> {
         None => stop.insert(runtime.block_on(async { owner.stop_request() })?),
     };
 
-    let boot = runtime.spawn_blocking({
+    let wait = Arc::new(FounderWait::default());
+    let mut boot = Box::pin(run_job({
         let config = config.clone();
         let tokens = users.tokens.clone();
         let metrics = metrics.clone();
         let damage = damage.take();
-        move || start::start(&config, tokens, peer_ports, metrics, damage)
-    });
+        let wait = Arc::clone(&wait);
+        move || start::start(&config, tokens, peer_ports, metrics, damage, &wait)
+    }));
     let started = runtime.block_on(async {
+        let announce_wait = async {
+            wait.has_begun.wait().await;
+            owner.listening(config);
+            pending::<Infallible>().await
+        };
         tokio::select! {
-            started = boot => started.map(Some),
+            started = &mut boot => started.map(Some),
             cause = &mut stop => {
                 log::info!("stopping on {cause}, before anything was served");
                 Ok(None)
             }
+            never = announce_wait => match never {},
         }
     });
     let node = match started {
-        // Exits in the middle of the start, which is as safe as a crash, and does not wait for other members.
+        // Exits in the middle of the start, which is as safe as a crash, and does not wait for other members. A wait
+        // for founders ends first, because it would keep the ports of an embedded member.
         Ok(None) => {
-            runtime.shutdown_background();
+            wait.stop();
+            if wait.has_begun.initialized() {
+                drop(runtime.block_on(async { timeout(SHUTDOWN, boot).await }));
+            }
             return Ok(());
         }
         Ok(Some(started)) => started?,
+        Err(JobError::NoThread(error)) => return Err(no_threads(error)),
         Err(error) => {
             return Err(Failure::new(Kind::Internal, format_args!("the start failed: {error}")));
         }
@@ -138,6 +161,7 @@ fn run_once<O: Owner>(owner: &mut O, run: &mut Run) -> Result<(), Failure> {
 
     let Some((node, config)) = node else { return Ok(()) };
     let handle = node.handle.clone();
+    runtime.spawn(lent.until(handle.until_end()));
     let result = runtime.block_on(serve(owner, &config, node, users.clone(), client_ports, stop));
     handle.shutdown(); // for early returns; a second call has no effect
     runtime.shutdown_timeout(SHUTDOWN);
@@ -171,6 +195,9 @@ fn check_settings(config: &Config) -> Result<UsersConfig, Failure> {
         log::warn!("{warning}");
     }
     with_some_ports(config)?;
+    start::node_config(config)
+        .validate()
+        .map_err(|error| Failure::from_error(Kind::Usage, &error))?;
     data_dir::check_places(config)?;
     api_config::users(&config.users)
 }
@@ -198,9 +225,19 @@ async fn serve<O: Owner>(
         .serve(client_ports, &threads)
         .map_err(|error| Failure::new(Kind::Io, error).context("cannot listen for clients"))?;
 
-    let mut ended = end_of(handle.clone()).map_err(no_threads)?;
+    let mut ended = handle.until_end();
+    tokio::spawn(moved_members::warn_of_unknown(config.moved_members.clone(), handle.clone()));
     announce(config);
     owner.listening(config);
+
+    let last_copy = LastCopy::watch(config, handle.clone());
+    let mut deleted = Box::pin(last_copy.deleted());
+    let keep_last_copy = async |stop: &mut StopRequest| {
+        api.keep_last_copy();
+        let failure = last_copy.report(config);
+        log::warn!("stopping on {}, which loses the data in memory", stop.await);
+        Err(failure)
+    };
 
     let mut ready = Box::pin(api.ready());
     let mut is_ready = false;
@@ -208,19 +245,26 @@ async fn serve<O: Owner>(
         tokio::select! {
             () = &mut ready, if !is_ready => {
                 is_ready = true;
-                warn_if_alone(config, &handle);
-                warn_of_localhost(config, &handle);
+                if handle.cluster().members().len() == 1 && config.force_new.is_none() {
+                    intent::warn_of_list(config);
+                }
+                warn_if_undialable(config, &handle);
                 log::info!("ready to serve client requests"); // etcd's words, for which scripts wait
                 owner.ready(config);
                 if let Err(error) = repair::end(config) {
                     log::warn!("{error}");
                 }
             }
-            end = &mut ended => break end.unwrap_or(Ok(())),
-            Some(Err(error)) = tasks.batches.join_next() => {
-                let reason = format_args!("calls of clients are no longer carried out: {error}");
-                break Err(Failure::new(Kind::Internal, reason));
-            }
+            () = &mut deleted, if is_ready => break keep_last_copy(stop).await,
+            end = &mut ended => match end.map_or(Ok(()), |end| fault::end(&end)) {
+                Err(failure) if is_ready && last_copy.explains(&failure).await => {
+                    break keep_last_copy(stop).await;
+                }
+                end => break end,
+            },
+            Some(ended) = tasks.lasting.join_next() => if let Err(error) = ended {
+                break Err(Failure::new(Kind::Internal, format_args!("a task has ended: {error}")));
+            },
             cause = &mut stop => {
                 log::info!("stopping on {cause}");
                 break Ok(());
@@ -239,9 +283,8 @@ async fn serve<O: Owner>(
         log::info!("some calls of clients are still in progress; stopping the node");
     }
 
-    let election_timeout = config.election_timeout();
-    let end =
-        tokio::task::spawn_blocking(move || handle.shutdown_gracefully(election_timeout)).await;
+    // This blocks only the caller of the runtime, since a stop must need no further thread (O59).
+    let end = handle.shutdown_gracefully(config.election_timeout());
 
     let closed = async { while tasks.ports.join_next().await.is_some() {} };
     if timeout(2 * O::GRACE, closed).await.is_err() {
@@ -250,40 +293,17 @@ async fn serve<O: Owner>(
     }
 
     verdict?;
-    let end = end
-        .map_err(|error| Failure::new(Kind::Internal, format_args!("stopping failed: {error}")))?;
     // The member was told to stop, so its repair waits for the next start.
     fault::end(&end).map_err(|failure| failure.repairable(false))?;
     log::info!("stopped");
     Ok(())
 }
 
-/// Resolves when the node has ended, with the failure if that was the cause.
-fn end_of(node: NodeHandle<CommandResult>) -> io::Result<oneshot::Receiver<Result<(), Failure>>> {
-    let (sender, receiver) = oneshot::channel();
-    thread::Builder::new().name("oarlock-end".into()).spawn(move || {
-        let result = node.until_end().wait().map_or(Ok(()), |end| fault::end(&end));
-        drop(sender.send(result));
-    })?;
-    Ok(receiver)
-}
-
-/// Warns a sole member whose flags list others. It serves all the same, since it may be the one in production.
-fn warn_if_alone(config: &Config, node: &NodeHandle<CommandResult>) {
-    let others = config.other_peer_urls().join(", ");
-    if node.cluster().members().len() == 1 && !others.is_empty() && config.force_new.is_none() {
-        log::warn!(
-            "this member runs alone, although --initial-cluster also lists {others}: that flag does not change a \
-             member that has data. To keep this data, add the others to this cluster (etcdctl member add). To \
-             bootstrap a new cluster with them, stop all, and move their data directories aside"
-        );
-    }
-}
-
 /// Warns a member that cannot grow as it is recorded. Call it once the log is applied, with any update of its URLs.
-fn warn_of_localhost(config: &Config, node: &NodeHandle<CommandResult>) {
+fn warn_if_undialable(config: &Config, node: &NodeHandle<CommandResult>) {
     let cluster = node.cluster();
-    if let Some(warning) = cluster.member(node.id()).and_then(|own| config.localhost_warning(own)) {
+    if let Some(warning) = cluster.member(node.id()).and_then(|own| config.undialable_warning(own))
+    {
         log::warn!("{warning}");
     }
 }

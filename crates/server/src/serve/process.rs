@@ -5,12 +5,12 @@ use std::{
     time::Duration,
 };
 
-use oarlock_etcd_config::{Config, InitialState, shell_word};
+use oarlock_etcd_config::{Config, InitialState, print_stderr, shell_word};
 use oarlock_grpc::ConnectionSlots;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::{Owner, StopRequest, service_manager};
-use crate::exit::{Failure, Kind, print_stderr};
+use crate::exit::{Failure, Kind};
 
 /// Serves until a signal requests a stop, or the node ends.
 ///

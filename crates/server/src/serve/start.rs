@@ -9,11 +9,12 @@ use oarlock_etcd_api::{
 };
 use oarlock_etcd_config::{Config, respell};
 use oarlock_membership::Levels;
-use oarlock_raftnode::{LogStore, NodeBuilder, NodeHandle, WalStore, bootstrap::Recovered};
+use oarlock_raftnode::storage::{LogStore, WalStore};
+use oarlock_raftnode::{NodeBuilder, NodeHandle, bootstrap::Recovered};
 use oarlock_transport::{Identity, TcpOptions, TcpTransport};
 use tokio::sync::mpsc::unbounded_channel;
 
-use super::{data_dir::ServerProgram, ports::PeerPorts};
+use super::{data_dir::ServerProgram, founders::FounderWait, ports::PeerPorts};
 use crate::{
     cluster::{intent, moved_members, peers, repair},
     exit::{Failure, Kind},
@@ -23,8 +24,8 @@ use crate::{
 /// How long the start of a sole member waits for its log to be applied.
 const SHORT_REPLAY: Duration = Duration::from_millis(50);
 
-/// Starts the node for the `flags`: founds or joins a cluster, imports what etcd's restore has written, continues with
-/// existing data, or makes a rescue. `None` if only the plan of a rescue was requested. With the `damage` that has
+/// Starts the node for the `flags`: bootstraps or joins a cluster, imports what etcd's restore has written, continues
+/// with existing data, or makes a rescue. `None` if only the plan of a rescue was requested. With the `damage` that has
 /// ended the last run, it repairs the member first. Also returns the configuration with the peer URLs in force.
 ///
 /// # Errors
@@ -35,10 +36,12 @@ pub(crate) fn start(
     peer_listeners: PeerPorts,
     metrics: Metrics,
     damage: Option<Failure>,
+    wait: &FounderWait,
 ) -> Result<Option<(NodeParts, Config)>, Failure> {
     let config = &flags.for_start();
     let mut program = ServerProgram::new(config, metrics.clone())?;
     let options = peers::options(config)?;
+    metrics.report_certificates("peer", options.certificates());
     if let Some(order) = config.force_new.filter(|order| order.dry_run) {
         return tools::show_forced_plan(config, order, &program.disk()).map(|()| None);
     }
@@ -55,6 +58,7 @@ pub(crate) fn start(
         let port = peers::port(config, &options, &peer_listeners);
         let mut start = Start::new(intent.clone(), &mut program, &network, &port)
             .respelling(respell)
+            .watched_by(wait)
             .given_urls(flags.given_peer_urls());
         if let Some(mut failure) = damage
             && let Some(fault) = failure.fault.take()
@@ -130,6 +134,7 @@ fn run(
         .publish(&config.name, config.published_client_urls())
         .data_dir(config.member_dir())
         .peer_urls(&config.claimed_peer)
+        .derived_url(&config.token, config.default_peer_urls())
         .moved_members(move |member| moved_members::new_urls(&moved, member))
         .observer(Arc::new(advice))
         .answer_questions(move |question| drop(asked.send(question)))
@@ -141,7 +146,6 @@ fn run(
         .map_err(|error| fault::start(&error))?;
 
     campaign_if_alone(config, &started, commit);
-    moved_members::warn_of_unknown(&config.moved_members, &started, commit);
 
     Ok(NodeParts {
         handle: started,
@@ -165,7 +169,7 @@ fn campaign_if_alone(config: &Config, node: &NodeHandle<CommandResult>, commit: 
     }
 }
 
-fn node_config(config: &Config) -> oarlock_raftnode::Config {
+pub(super) fn node_config(config: &Config) -> oarlock_raftnode::Config {
     oarlock_raftnode::Config::new()
         .heartbeat_interval(config.heartbeat)
         .election_ticks(config.election_ticks)
@@ -176,6 +180,7 @@ fn node_config(config: &Config) -> oarlock_raftnode::Config {
         .small_state_bytes(4 << 20) // 10,000 entries can take a quarter of a second
         .snapshot_catchup_entries(config.snapshot_catchup)
         .shared_passes(true)
+        .founding_delay(Duration::ZERO) // the start has listened
         .sync_commits_of(changes_users) // a restart serves no state from before its users (U10)
         .frees_space(is_compaction)
         .max_levels(config.max_levels)

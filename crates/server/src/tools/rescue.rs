@@ -7,17 +7,15 @@ use oarlock_admission::setup::{
     Disk, Goal, Intent, MemberList, Program, Rescue, RescueGuard, SetupError, Start,
 };
 use oarlock_admission::tcp::{TcpNetwork, TcpPort, block_on};
-use oarlock_etcd_config::{Config, ForceNew, RescueFlags, TailChoice, member_dir, wal_dir};
+use oarlock_etcd_config::{Config, ForceNew, RescueFlags, member_dir, wal_dir};
 use oarlock_membership::{Levels, StandalonePlan};
-use oarlock_raftnode::{
-    LogStore, WalStoreError, WalView,
-    bootstrap::{Standalone, plan_standalone},
-};
+use oarlock_raftnode::bootstrap::{Recovered, ReplayError, Standalone, plan_standalone};
+use oarlock_raftnode::storage::{LogStore, WalStore, WalStoreError, WalView};
 use oarlock_transport::{TcpError, TcpOptions};
 
 use crate::{
     cluster::{
-        force::{no_data, standalone},
+        force::{no_data, rescue_with_bump, standalone},
         repair,
     },
     exclusion::unfinished,
@@ -34,11 +32,7 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     wal_dir::check(&flags.data_dir, None)?;
 
     let dir = member_dir(&flags.data_dir);
-    let force = ForceNew {
-        tail: flags.plan.uncommitted_tail.unwrap_or(TailChoice::Keep),
-        keep_cluster_id: flags.plan.keep_cluster_id,
-        dry_run: flags.plan.dry_run,
-    };
+    let force = ForceNew::from(&flags.plan);
     let order = Standalone { again: true, ..standalone(force) };
     if force.dry_run {
         let view = WalView::open(&dir).map_err(|error| fault::store(&error, &dir))?;
@@ -46,9 +40,9 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     }
 
     let wal_dir = linked_wal_dir(&flags.data_dir, &dir);
-    let mut command = Command(repair::disk(&flags.data_dir, wal_dir.as_deref()));
+    let mut command = Command { disk: repair::disk(&flags.data_dir, wal_dir.as_deref()), force };
 
-    let goal = Goal::Rescue(Rescue { options: order, applied: None, asks: false });
+    let goal = Goal::Rescue(Rescue { options: order, asks: false });
     let intent =
         Intent { rescue_guard: RescueGuard::Ignore, ..Intent::new(goal, "", &[], Levels::ALL) };
     // A rescue that asks no peer uses neither of these.
@@ -86,17 +80,28 @@ fn refusal(error: SetupError, member_dir: &Path) -> Failure {
 }
 
 /// `oarlock rescue`, as a start sees it.
-struct Command(Disk);
+struct Command {
+    disk: Disk,
+    force: ForceNew,
+}
 
 impl Program for Command {
     type Error = SetupError;
 
     fn disk(&self) -> Disk {
-        self.0.clone()
+        self.disk.clone()
     }
 
     fn check(&mut self, _: bool) -> Result<Option<MemberList>, SetupError> {
         Ok(None)
+    }
+
+    fn rescue(
+        &mut self,
+        log: &mut WalStore,
+        options: Standalone,
+    ) -> Result<Option<Recovered>, ReplayError> {
+        rescue_with_bump(log, options, self.force)
     }
 
     fn is_order_explicit(&self) -> bool {

@@ -10,9 +10,10 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::{
-    MemSnapshots, MemStore, SnapshotView,
-    bootstrap::{BootError, found_from_backup},
+    SnapshotView,
+    bootstrap::{BootError, bootstrap_from_backup},
 };
 use oarlock_tests::{
     Cluster, Failure, Flags, Member, Outcome, Process, Scratch, etcdctl, eventually, require,
@@ -56,8 +57,15 @@ fn fails(args: &[&str]) -> Outcome<(i32, Value)> {
     Ok((output.status.code().unwrap_or(-1), last))
 }
 
-/// The flags by which a member is restored: those of its start, as far as `restore` has them.
+/// The arguments of a restore that keeps the backup's revision, as etcd's does.
 fn restore_flags<'a>(backup: &'a str, flags: &'a Flags, peer_url: &'a str) -> Vec<&'a str> {
+    let mut args = etcd_restore_flags(backup, flags, peer_url);
+    args.push("--bump-revision=0");
+    args
+}
+
+/// The arguments by which every etcd since 3.4 restores a member: those of its start, as far as `restore` has them.
+fn etcd_restore_flags<'a>(backup: &'a str, flags: &'a Flags, peer_url: &'a str) -> Vec<&'a str> {
     vec![
         "restore",
         backup,
@@ -334,8 +342,8 @@ fn what_cannot_be_saved_or_restored_changes_nothing_and_says_why() {
         }
         assert_eq!(fails(&["restore", &path("none"), "--data-dir", &data])?.0, EX_USAGE);
         for wrong in [
-            &["--bump-revision", "5"][..],
-            &["--mark-compacted"],
+            &["--bump-revision", "5", "--mark-compacted=false"][..],
+            &["--bump-revision=0", "--mark-compacted"],
             &["--name", "a", "--initial-cluster", "b=http://127.0.0.1:2380"],
             &[
                 "--initial-advertise-peer-urls",
@@ -506,11 +514,12 @@ fn an_image_that_changes_but_keeps_its_length_is_refused() {
     });
     assert_ne!(images[0], images[1]);
     assert_eq!(images[0].len(), images[1].len());
+
     let founders = oarlock_membership::Cluster::from_initial("t", &[("a", ["http://127.0.0.1:1"])]);
     let founders = founders.expect("a valid list");
     let id = founders.members().next().expect("one").id;
     let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
     let refused =
-        found_from_backup(&mut log, &snapshots, id, &founders, &mut InTurn(images.into()));
+        bootstrap_from_backup(&mut log, &snapshots, id, &founders, &mut InTurn(images.into()));
     assert!(matches!(refused, Err(BootError::BackupChanges)), "{refused:?}");
 }

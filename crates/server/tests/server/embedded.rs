@@ -43,6 +43,22 @@ fn twenty_run_side_by_side_and_leave_nothing_behind() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_stopped_member_is_freed() {
+    oarlock_tests::in_own_process("embedded::a_stopped_member_is_freed", || {
+        // tokio opens its pipe for signals once for the process.
+        drop(tokio::runtime::Runtime::new().expect("a runtime"));
+        for flags in [&[][..], &["--self-repair"]] {
+            oarlock_tests::assert_nothing_remains(|| {
+                let member =
+                    MemberConfig::new().flags(flags.iter().copied()).start().expect("started");
+                assert!(member.wait_ready(BOUND));
+            });
+        }
+    });
+}
+
+#[test]
 fn a_stop_frees_ports_and_directory_for_the_next_member() {
     scenario("embedded again", |scratch| {
         let flags = Flags::new(scratch.path(), "m1")?;

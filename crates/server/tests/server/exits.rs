@@ -301,7 +301,7 @@ fn damage_in_a_left_segment_names_the_place_too() {
     });
 }
 
-/// A founding member that lost its data would vote again in a cluster that has counted its votes.
+/// A bootstrap member that lost its data would vote again in a cluster that has counted its votes.
 #[test]
 fn wiped_founder_is_refused_while_its_peers_know_it() {
     scenario("wiped founder", |scratch| {
@@ -359,7 +359,7 @@ fn a_setting_that_is_misspelt_or_ignored_is_named_at_any_log_level() {
             (b"--name=\xff", String::new(), EX_USAGE, "not UTF-8"),
             (
                 b"--config-file=file",
-                "log-level: error\nclient-cert-auth: true".into(),
+                "log-level: error\ncert-file: server.pem".into(),
                 0,
                 "has no effect",
             ),

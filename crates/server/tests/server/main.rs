@@ -11,7 +11,10 @@ mod earlier_data;
 mod embedded;
 mod etcdctl;
 mod exits;
+mod founders;
+mod incidents;
 mod kubernetes;
+mod last_copy;
 mod level_0;
 mod limits;
 mod memory;
@@ -20,7 +23,10 @@ mod no_room;
 #[cfg(target_os = "linux")]
 mod ports;
 mod rescue;
+mod revisions;
 mod serving;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod surroundings;
 mod sysexits;
 #[cfg(target_os = "linux")]
 mod systemd;

@@ -196,10 +196,6 @@ fn every_member_counts_applied_operations_and_times_its_peers() {
             }
 
             for (name, kind) in page.types() {
-                let is_twin =
-                    name.starts_with("etcd_network_snapshot_") && !name.contains("inflights");
-                assert_eq!(kind == "untyped", is_twin, "{name}");
-                let kind = if is_twin { "counter" } else { kind };
                 assert!(docs.contains(&format!("| `{name}` | {kind} |")), "the docs lack {name}");
             }
 

@@ -184,7 +184,8 @@ fn clients_are_told_the_limit_of_streams() {
 fn ready_is_logged_once_and_only_with_a_majority() {
     scenario("ready line", |scratch| {
         let binary = oarlock_tests::server_binary()?;
-        let mut cluster = oarlock_tests::Cluster::prepare(scratch.path(), 3, &[], &binary)?;
+        let flags = ["--bootstrap-with-majority"];
+        let mut cluster = oarlock_tests::Cluster::prepare(scratch.path(), 3, &flags, &binary)?;
         cluster.members[0].spawn()?.wait_for_log("serving clients", BOUND)?;
         assert_eq!(http_get(cluster.members[0].flags.client_port, "/health")?.status, 503);
         assert!(!cluster.members[0].log_text().contains(READY));

@@ -20,6 +20,7 @@ mod etcdctl;
 mod hosts;
 mod ports;
 mod restore;
+mod revocation;
 mod users;
 mod warnings;
 

@@ -124,7 +124,7 @@ fn settings_that_must_not_be_ignored_exit_64() {
     }
 }
 
-/// The units of distributions have `Type=notify`, and founding members are started one after the other.
+/// The units of distributions have `Type=notify`, and bootstrap members are started one after the other.
 #[test]
 fn systemd_is_told_once_the_ports_answer_without_a_quorum() {
     scenario("READY=1", |scratch| {
@@ -136,6 +136,7 @@ fn systemd_is_told_once_the_ports_answer_without_a_quorum() {
         for other in others {
             flags.initial_cluster += &format!(",{}", other?.as_initial());
         }
+        flags.extra.push("--bootstrap-with-majority".into());
         let mut command = flags.command(Path::new(BINARY));
         command.env("NOTIFY_SOCKET", format!("@{name}"));
         let mut first = Process::spawn("m1", &mut command, &scratch.path().join("m1.log"))?;
@@ -151,7 +152,7 @@ fn systemd_is_told_once_the_ports_answer_without_a_quorum() {
     });
 }
 
-/// Release 33947b4 could found a cluster beside etcd's files. Its data must still be served.
+/// Release 33947b4 could bootstrap a cluster beside etcd's files. Its data must still be served.
 #[test]
 fn own_data_beside_that_of_etcd_is_served() {
     scenario("beside etcd's", |scratch| {

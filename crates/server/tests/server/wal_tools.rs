@@ -31,7 +31,8 @@ fn output(args: &[&str], dir: &Path) -> Outcome<(Option<i32>, String)> {
 
 /// A log of small segments that no server wrote, with a few of them full.
 fn foreign(dir: &Path) -> Outcome<Wal> {
-    let log = Options::new().segment_size(32 << 10).create(dir, b"not a server's")?;
+    let log =
+        Options::new().maintainer(false).segment_size(32 << 10).create(dir, b"not a server's")?;
     for first in (1..=60).step_by(10) {
         let entries: Vec<_> = (first..first + 10)
             .map(|index| Entry::new(index, 1, 0, format!("{index:a>10}").repeat(50)))
@@ -127,7 +128,7 @@ fn a_follower_goes_along_with_rolls_releases_and_restarts() {
         log.sync()?;
         assert!(log.release(60)?.segments > 0);
         log.close()?;
-        let log = Options::new().segment_size(32 << 10).open(&dir)?;
+        let log = Options::new().maintainer(false).segment_size(32 << 10).open(&dir)?;
         let _ = log.append(&Batch::of(&[Entry::new(70, 3, 0, "overwritten")]))?;
         follower.until("        70      3");
         Ok(())
@@ -272,7 +273,7 @@ fn a_torn_end_has_a_code_of_its_own() {
         let (code, text) = output(&["repair", "--apply"], &dir)?;
         assert!(code == Some(0) && text.contains("nothing to repair"), "{code:?} {text}");
 
-        Options::new().open(&dir)?.close()?;
+        Options::new().maintainer(false).open(&dir)?.close()?;
         let (code, text) = output(&["verify"], &dir)?;
         assert_eq!(code, Some(0), "{text}");
         Ok(())
@@ -284,7 +285,7 @@ fn a_torn_end_has_a_code_of_its_own() {
 fn a_log_of_which_nothing_can_be_kept_says_what_else_to_do() {
     scenario("nothing to keep", |scratch| {
         let dir = scratch.path().join("log");
-        let log = Options::new().segment_size(32 << 10).create(&dir, b"")?;
+        let log = Options::new().maintainer(false).segment_size(32 << 10).create(&dir, b"")?;
         let _ = log.append(&Batch::of(&[Entry::new(1, 1, 0, "kept")]))?;
         log.close()?;
         let (code, text) = output(&["dump"], &dir)?;

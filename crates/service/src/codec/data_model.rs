@@ -173,6 +173,7 @@ fn each_value_comes_back_equal_or_is_refused() {
         let value = value(&mut Rng::with_seed(seed), 3);
         let unchecked =
             super::encode(Vec::new(), &value).and_then(|bytes| decode_answer::<Value>(&bytes));
+
         match (encode_answer(&value, usize::MAX), unchecked) {
             (Ok(bytes), _) => {
                 let again: Value = decode_answer(&bytes).expect("it was decoded before");

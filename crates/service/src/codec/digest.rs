@@ -9,6 +9,7 @@ use std::any::type_name;
 use std::collections::{LinkedList, VecDeque};
 use std::fmt::Display;
 
+use oarlock_raftnode::service::Hashes;
 use serde::ser::{self, Serialize};
 use twox_hash::XxHash3_64;
 
@@ -43,10 +44,18 @@ pub(crate) fn digest<T: Serialize>(
     max_depth: usize,
     outline: Option<&mut Outline>,
 ) -> Result<u64, CodecError> {
-    let field = outline.is_some().then_some(Outline::ROOT);
-    let mut walk = Walk { detail, max_depth, outline };
-    Walker { walk: &mut walk, depth: 0, levels: 0, field, type_name: "", is_in_lock: false }
-        .visit(value, field)
+    Walk { detail, max_depth, outline, unordered: None }.hash(value)
+}
+
+/// The hash of [`Detail::Content`], and from the same walk one that ignores the order of every sequence. Members
+/// compare that too, so it never changes either.
+pub(crate) fn both_digests<T: Serialize>(
+    value: &T,
+    max_depth: usize,
+) -> Result<Hashes, CodecError> {
+    let mut walk = Walk { detail: Detail::Content, max_depth, outline: None, unordered: None };
+    let ordered = walk.hash(value)?;
+    Ok(Hashes { ordered, unordered: Some(walk.take_unordered(ordered)) })
 }
 
 /// Separates the kinds of values. The numbers are part of [`Detail::Content`].
@@ -87,6 +96,12 @@ fn has_order(declared: &str) -> bool {
     name.starts_with('[') || lists.iter().any(|list| name.starts_with(outer_type(list)))
 }
 
+/// Whether this type is a string, or a pointer to one.
+#[inline]
+fn is_text(declared: &str) -> bool {
+    ["::String", "str", "str>"].iter().any(|end| declared.ends_with(end))
+}
+
 /// A type's name up to and including its first `<`.
 fn outer_type(name: &str) -> &str {
     name.split_inclusive('<').next().unwrap_or(name)
@@ -109,6 +124,22 @@ struct Walk<'o> {
     detail: Detail,
     max_depth: usize,
     outline: Option<&'o mut Outline>,
+    /// The hash without order of the array or map that has just ended, if the walk is for [`Detail::Content`].
+    unordered: Option<u64>,
+}
+
+impl Walk<'_> {
+    fn hash<T: Serialize>(&mut self, value: &T) -> Hash {
+        let field = self.outline.is_some().then_some(Outline::ROOT);
+        Walker { walk: self, depth: 0, levels: 0, field, type_name: "", is_in_lock: false }
+            .visit(value, field)
+    }
+
+    /// The hash without order of the value that has just given `hash`. Both are equal for a value without parts.
+    #[inline]
+    fn take_unordered(&mut self, hash: u64) -> u64 {
+        self.unordered.take().unwrap_or(hash)
+    }
 }
 
 /// Hashes one value.
@@ -182,6 +213,29 @@ impl<'w, 'o> Walker<'w, 'o> {
         self.bytes(Kind::Text, text.as_bytes())
     }
 
+    /// Hashes a value that is written as a text. Unless it is declared as one, it may be a set, so its order counts
+    /// only where that of a list does.
+    #[inline]
+    fn written_text(&mut self, text: &str) -> u64 {
+        if is_text(self.type_name) {
+            return self.text(text);
+        }
+
+        let unordered = || {
+            let parts = text.bytes().map(|byte| mix(Kind::Text as u64, byte.into()));
+            mix(Kind::Text as u64, parts.fold(0, u64::wrapping_add))
+        };
+        match self.walk.detail {
+            Detail::Sample if !self.is_in_lock => mix(Kind::Text as u64, text.len() as u64),
+            Detail::Sample => self.text(text),
+            Detail::Types => unordered(),
+            Detail::Content => {
+                self.walk.unordered = Some(unordered());
+                self.text(text)
+            }
+        }
+    }
+
     #[inline]
     fn named(&self, type_name: &str, hash: u64) -> u64 {
         if self.walk.detail == Detail::Types { mix(self.text(type_name), hash) } else { hash }
@@ -197,7 +251,8 @@ impl<'w, 'o> Walker<'w, 'o> {
     #[inline]
     fn compound(self, kind: Kind, name: &str, has_order: bool) -> Compounded<'w, 'o> {
         let head = if name.is_empty() { kind as u64 } else { self.named(name, kind as u64) };
-        Ok(Compound { walker: self.nest()?, head, has_order, parts: 0, key: (0, None) })
+        let parts = Parts { has_order, hash: 0 };
+        Ok(Compound { walker: self.nest()?, head, parts, unordered: parts, key: ([0; 2], None) })
     }
 
     fn variant(self, kind: Kind, name: &str, variant: &str) -> Compounded<'w, 'o> {
@@ -257,11 +312,11 @@ impl<'w, 'o> ser::Serializer for Walker<'w, 'o> {
     }
 
     #[inline]
-    fn serialize_str(self, value: &str) -> Hash {
+    fn serialize_str(mut self, value: &str) -> Hash {
         if let Some(outline) = self.walk.outline.as_mut().filter(|_| self.type_name == "str") {
             value.clone_into(&mut outline.last_name);
         }
-        Ok(self.text(value))
+        Ok(self.written_text(value))
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Hash {
@@ -317,7 +372,9 @@ impl<'w, 'o> ser::Serializer for Walker<'w, 'o> {
             Detail::Types => false,
             Detail::Content => has_order(self.type_name),
         };
-        self.compound(Kind::Sequence, "", has_order)
+        let mut sequence = self.compound(Kind::Sequence, "", has_order)?;
+        sequence.unordered.has_order = false;
+        Ok(sequence)
     }
 
     fn serialize_tuple(self, _: usize) -> Compounded<'w, 'o> {
@@ -356,9 +413,9 @@ impl<'w, 'o> ser::Serializer for Walker<'w, 'o> {
         self.variant(Kind::Map, name, variant)
     }
 
-    fn collect_str<T: Display + ?Sized>(self, value: &T) -> Hash {
+    fn collect_str<T: Display + ?Sized>(mut self, value: &T) -> Hash {
         let is_left_out = self.walk.detail == Detail::Sample && !self.is_in_lock;
-        if is_left_out { Ok(0) } else { Ok(self.text(&value.to_string())) }
+        if is_left_out { Ok(0) } else { Ok(self.written_text(&value.to_string())) }
     }
 }
 
@@ -373,38 +430,60 @@ impl Walker<'_, '_> {
 struct Compound<'w, 'o> {
     walker: Walker<'w, 'o>,
     head: u64,
+    parts: Parts,
+    /// The same for the hash without order.
+    unordered: Parts,
+    /// Both hashes of the key whose value comes next, and that value's place in the outline.
+    key: ([u64; 2], Option<Field>),
+}
+
+#[derive(Clone, Copy)]
+struct Parts {
     has_order: bool,
-    parts: u64,
-    /// The hash of the key whose value comes next, and that value's place in the outline.
-    key: (u64, Option<Field>),
+    hash: u64,
+}
+
+impl Parts {
+    const fn add(&mut self, hash: u64) {
+        let part = mix(if self.has_order { self.hash } else { 0 }, hash.wrapping_add(1));
+        self.hash = if self.has_order { part } else { self.hash.wrapping_add(part) };
+    }
 }
 
 impl Compound<'_, '_> {
-    const fn add(&mut self, hash: u64) {
-        let part = mix(if self.has_order { self.parts } else { 0 }, hash.wrapping_add(1));
-        self.parts = if self.has_order { part } else { self.parts.wrapping_add(part) };
+    /// Adds the value that has just given `hash`, with both hashes of its `key`.
+    #[inline]
+    fn add(&mut self, key: Option<[u64; 2]>, hash: u64) {
+        self.parts.add(key.map_or(hash, |[key, _]| mix(key, hash)));
+        if self.walker.walk.detail == Detail::Content {
+            let hash = self.walker.walk.take_unordered(hash);
+            self.unordered.add(key.map_or(hash, |[_, key]| mix(key, hash)));
+        }
     }
 
     #[inline]
     fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), CodecError> {
         let field = self.walker.child(Outline::ANY);
-        self.walker.visit(value, field).map(|hash| self.add(hash))
+        self.walker.visit(value, field).map(|hash| self.add(None, hash))
     }
 
     #[inline]
     fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), CodecError> {
-        self.key = (self.walker.text(name), self.walker.child(name));
+        self.key = ([self.walker.text(name); 2], self.walker.child(name));
         self.value(value)
     }
 
     #[inline]
     fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), CodecError> {
         let (key, field) = self.key;
-        self.walker.visit(value, field).map(|hash| self.add(mix(key, hash)))
+        self.walker.visit(value, field).map(|hash| self.add(Some(key), hash))
     }
 
-    const fn finish(self) -> u64 {
-        mix(self.head, self.parts)
+    fn finish(self) -> u64 {
+        if self.walker.walk.detail == Detail::Content {
+            self.walker.walk.unordered = Some(mix(self.head, self.unordered.hash));
+        }
+        mix(self.head, self.parts.hash)
     }
 }
 
@@ -449,7 +528,7 @@ impl ser::SerializeMap for Compound<'_, '_> {
             }
             _ => self.walker.child(Outline::ANY),
         };
-        self.key = (hash, field);
+        self.key = ([hash, self.walker.walk.take_unordered(hash)], field);
         Ok(())
     }
 

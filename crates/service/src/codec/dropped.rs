@@ -46,6 +46,9 @@ pub(crate) struct Findings {
     pub(crate) dropped: Option<String>,
     /// Whether a field is read under a name that is no longer written.
     pub(crate) has_alias: bool,
+    /// Whether a field was added to a struct that does not skip unknown ones, as beside a flattened map. The earlier
+    /// program would take it for data, or refuse it.
+    pub(crate) has_exposed_field: bool,
 }
 
 /// Whether two encodings differ at most in the order within their arrays and maps. Both must be nested within the
@@ -97,6 +100,7 @@ pub(crate) fn find(
         hash_of,
         trials: HashMap::new(),
         value_trials: HashSet::new(),
+        grown_shapes: HashSet::new(),
         map_trials: HashMap::new(),
         maps_left: MAX_TRIALS,
         removed_maps_left: MAX_REMOVED_MAPS,
@@ -124,6 +128,8 @@ struct Search<'a> {
     trials: HashMap<(&'a [u8], [u64; 2]), bool>,
     /// The values that were tried, by their outermost field, their new key and their markers.
     value_trials: HashSet<([&'a [u8]; 2], [u8; 2])>,
+    /// The structs with added fields that were tried, by their keys in both encodings.
+    grown_shapes: HashSet<[u64; 2]>,
     /// Whether the keys of a map merge, by its keys in both encodings.
     map_trials: HashMap<[u64; 2], bool>,
     /// How many more maps may be tried, outside of removed fields and within them.
@@ -161,19 +167,28 @@ impl<'a> Search<'a> {
                     self.note_dropped(self.outer_name());
                     stored = split_by_key(&stored, &again).0; // if that is declared, the other pairs may go
                 }
-                self.compare_maps(&stored, &again)
+                self.compare_maps(whole[0], &stored, &again)
             }
-            (Token::Map(len), _) => self.compare_maps(&pairs(stored, len)?, &[]),
+            (Token::Map(len), _) => self.compare_maps(whole[0], &pairs(stored, len)?, &[]),
             _ => Some(()),
         }
     }
 
-    fn compare_maps(&mut self, stored: &[Pair<'a>], again: &[Pair<'a>]) -> Option<()> {
+    /// `map` is the whole stored map.
+    fn compare_maps(
+        &mut self,
+        map: &'a [u8],
+        stored: &[Pair<'a>],
+        again: &[Pair<'a>],
+    ) -> Option<()> {
         let old: HashSet<_> = stored.iter().map(|(key, _)| *key).collect();
         let new: HashMap<_, _> = again.iter().copied().collect();
         let added: Vec<_> =
             again.iter().filter(|pair| !old.contains(pair.0)).take(MAX_NEW_NAMES).collect();
         let shapes = [shape(stored), shape(again)];
+        if let Some((_, value)) = added.first() {
+            self.detect_exposed_field(map, value, shapes);
+        }
 
         let outer = self.field;
         let compared = stored.iter().try_for_each(|&(key, value)| {
@@ -182,22 +197,34 @@ impl<'a> Search<'a> {
                 return self.compare(value, other);
             }
 
-            self.compare_missing((key, value), shapes, &added)
+            self.compare_missing(map, (key, value), shapes, &added)
         });
         self.field = outer;
         compared
     }
 
+    /// Finds out by a trial whether a struct that has gained a field with this `value` skips one that it does not know.
+    fn detect_exposed_field(&mut self, map: &'a [u8], value: &'a [u8], shapes: [u64; 2]) {
+        let may_try = self.scope == Scope::Upgrade
+            && !self.findings.has_exposed_field
+            && self.grown_shapes.len() < MAX_NEW_NAMES;
+        if may_try && self.grown_shapes.insert(shapes) {
+            let with_unknown = map_of(pairs_of(map).into_iter().chain([(REPLACEMENT, value)]));
+            self.findings.has_exposed_field = !self.decodes_the_same_with(map, &with_unknown);
+        }
+    }
+
     /// Examines a stored pair whose key the new encoding lacks. `added` are the pairs that only the new encoding has.
     fn compare_missing(
         &mut self,
+        map: &'a [u8],
         (key, value): Pair<'a>,
         shapes: [u64; 2],
         added: &[&Pair<'a>],
     ) -> Option<()> {
         let kind = token(&mut &*value)?;
         if let Token::Text(name) = token(&mut &*key)?
-            && !self.detect_use((key, value), shapes, !added.is_empty())
+            && !self.detect_use(map, (key, value), shapes, added)
         {
             if !kind.is_empty() {
                 self.note_dropped(name);
@@ -255,9 +282,19 @@ impl<'a> Search<'a> {
         *left -= 1;
 
         let do_merge = self.decodes_the_same_with(whole[0], whole[1]) // otherwise it is a wrong counterpart
+            && self.takes_repeated_key(whole[0], again)
             && self.is_each_an_entry(whole[0], &split_by_key(stored, again).1);
         self.map_trials.insert(shapes, do_merge);
         do_merge
+    }
+
+    /// Whether the new encoding of a map decodes to the same with a pair repeated, which a struct refuses. The pairs of
+    /// a flattened map come first or last.
+    fn takes_repeated_key(&self, stored: &'a [u8], pairs: &[Pair<'a>]) -> bool {
+        let mut ends = pairs.first().into_iter().chain(pairs.last());
+        ends.any(|pair| {
+            self.decodes_the_same_with(stored, &map_of(pairs.iter().chain([pair]).copied()))
+        })
     }
 
     /// Whether each of these pairs, given twice in place of their `map`, decodes to another value than no pair at all.
@@ -302,12 +339,22 @@ impl<'a> Search<'a> {
         )
     }
 
+    /// serde refuses an alias beside its new name, which is among the `added` pairs. A field that is only left out,
+    /// such as a `None`, makes no difference there. In a hash set, those pairs may be another element's.
+    fn is_alias(&self, map: &'a [u8], key: &[u8], added: &[&Pair<'a>]) -> bool {
+        let all = pairs_of(map).into_iter().chain(added.iter().map(|pair| **pair));
+        let with_both = self.hash_with(map, &map_of(all.clone()));
+        with_both.is_none()
+            || with_both != self.hash_with(map, &map_of(all.filter(|pair| pair.0 != key)))
+    }
+
     /// Finds out by a trial whether decoding reads a stored field, and notes if it does so through an alias.
     fn detect_use(
         &mut self,
+        map: &'a [u8],
         (key, value): Pair<'a>,
         shapes: [u64; 2],
-        has_new_field: bool,
+        added: &[&Pair<'a>],
     ) -> bool {
         if let Some(is_read) = self.trials.get(&(key, shapes)) {
             return *is_read;
@@ -322,7 +369,9 @@ impl<'a> Search<'a> {
             Scope::Fields | Scope::Upgrade => !self.decodes_the_same_with(value, REPLACEMENT),
             Scope::Names => count(self.again) >= count(self.stored),
         };
-        self.findings.has_alias |= is_read && has_new_field && count(self.again) == 0;
+        if is_read && !self.findings.has_alias && count(self.again) < count(self.stored) {
+            self.findings.has_alias = !added.is_empty() && self.is_alias(map, key, added);
+        }
         self.trials.insert((key, shapes), is_read);
         is_read
     }
@@ -341,6 +390,17 @@ pub(super) fn printable(name: &[u8]) -> String {
 fn split_by_key<'a>(stored: &[Pair<'a>], again: &[Pair<'a>]) -> (Vec<Pair<'a>>, Vec<Pair<'a>>) {
     let kept: HashSet<_> = again.iter().map(|(key, _)| *key).collect();
     stored.iter().partition(|(key, _)| kept.contains(key))
+}
+
+fn pairs_of(mut map: &[u8]) -> Vec<Pair<'_>> {
+    let Some(Token::Map(len)) = token(&mut map) else { return Vec::new() };
+    pairs(map, len).unwrap_or_default()
+}
+
+fn map_of<'a>(pairs: impl Iterator<Item = Pair<'a>>) -> Vec<u8> {
+    let parts: Vec<_> = pairs.flat_map(<[_; 2]>::from).collect();
+    [&[Marker::Map32.to_u8()][..], &(parts.len() as u32 / 2).to_be_bytes(), &parts.concat()]
+        .concat()
 }
 
 /// A hash of a map's keys, in any order.

@@ -160,7 +160,7 @@ fn migrations_and_migrated_snapshots_keep_their_bytes() {
         let mut spool = io::Cursor::new(Vec::new());
         write_state(&S::default(), None, Form { needed: 3, migrated, may_nest: true }, &mut spool)
             .expect("no disk")
-            .expect("a sound state");
+            .expect("a healthy state");
         let bytes = spool.into_inner();
         assert_eq!(decode_state::<S>(&bytes).expect("it decodes").1, migrated);
         bytes
@@ -241,6 +241,29 @@ fn a_command_leaves_room_in_the_state_and_any_depth_is_refused_without_recursion
 
 /// Members compare their states, without false alarms (V10).
 #[test]
+fn the_second_hash_ignores_the_order_of_every_sequence_and_keeps_its_value() {
+    type Lists = Vec<(Option<Vec<u8>>, BTreeMap<Vec<u8>, Vec<u8>>)>;
+    let both = |lists: &Lists| hashes(lists).expect("it is shallow");
+    let item = |first: [u8; 2], key: [u8; 2], value: [u8; 2]| {
+        (Some(first.into()), [(key.into(), value.into())].into())
+    };
+
+    let state = both(&vec![item([1, 2], [3, 4], [5, 6]), (None, [].into())]);
+    let shuffled = both(&vec![(None, [].into()), item([2, 1], [4, 3], [6, 5])]);
+    assert!(state.ordered != shuffled.ordered && state.unordered == shuffled.unordered, "V13");
+    for other in
+        [item([3, 4], [1, 2], [5, 6]), item([1, 2], [5, 6], [3, 4]), item([1, 2], [3, 4], [5, 5])]
+    {
+        assert_ne!(both(&vec![other, (None, [].into())]).unordered, state.unordered, "V13");
+    }
+    assert_eq!(
+        state.unordered,
+        Some(11_085_661_824_403_957_312),
+        "members of different releases compare it"
+    );
+}
+
+#[test]
 fn a_fingerprint_ignores_the_order_of_hashes_and_keeps_its_value() {
     type Rest = (Result<f32, ()>, Option<Option<char>>, i64, bool, Vec<u32>);
     #[derive(Clone, Serialize)]
@@ -308,7 +331,7 @@ fn findings<T: Serialize + DeserializeOwned>(
     json: &str,
     removed: &[&str],
 ) -> (Option<String>, bool) {
-    let Findings { dropped, has_alias } = upgrade::<T>(json, removed).findings;
+    let Findings { dropped, has_alias, .. } = upgrade::<T>(json, removed).findings;
     (dropped, has_alias)
 }
 
@@ -408,6 +431,7 @@ fn a_field_of_the_same_version_is_missed_whatever_the_length_of_its_new_name() {
         #[serde(default)]
         stock: HashMap<u8, u8>,
     }
+
     let read = |name: &str| {
         let stock = BTreeMap::from_iter((0..50_u8).map(|it| (it, it)));
         let map_of_two = b"\x82";
@@ -417,6 +441,7 @@ fn a_field_of_the_same_version_is_missed_whatever_the_length_of_its_new_name() {
         decode_command::<Program<Renamed, 0, 0>>(&bytes)
     };
     assert_eq!(read("quantity").expect("only the order differs").quantity, 7);
+
     for name in ["qty", "quantiyt", "the_quantity"] {
         let read = read(name);
         assert!(matches!(&read, Err(CodecError::Skipped(Some(it))) if it == name), "V2: {read:?}");
@@ -437,6 +462,7 @@ fn a_narrower_type_is_found_only_if_it_changes_a_stored_value() {
         #[serde(alias = "right")]
         second: HashSet<u8>,
     }
+
     for (json, dropped) in [
         (r#"{"rates":[0.5,3],"total":9007199254740992,"tags":{"a":[1,2,3]}}"#, None),
         (r#"{"rates":[0.5,0.1]}"#, Some("rates")),
@@ -501,11 +527,13 @@ fn a_state_that_changes_is_stored_only_if_a_start_accepts_it() {
         #[serde(skip_deserializing)]
         rate: f64,
     }
+
     impl Service for State {
         type Command = ();
         type Output = ();
         fn apply(&mut self, (): ()) {}
     }
+
     for (whole, rate, is_stored) in
         [(1 << 53, 0.0, true), (1 << 53 | 1, 0.0, false), (1 << 53, 0.1, true)]
     {

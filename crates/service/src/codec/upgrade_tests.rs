@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::tests::upgrade;
-use super::{decode_answer, encode};
+use super::{decode_answer, encode, hashes};
 
 fn clock() -> u64 {
     static NOW: AtomicU64 = AtomicU64::new(0);
@@ -230,4 +230,71 @@ fn a_changed_kind_of_value_is_told_from_new_fields_and_another_order() {
         assert_eq!(upgrade::<State>(json, &[]).changed_kind.as_deref(), changed, "V8: {json}");
     }
     assert_eq!(upgrade::<u128>("1", &[]).changed_kind.as_deref(), Some(""), "V8");
+}
+
+#[test]
+fn an_alias_is_told_from_a_field_that_is_left_out_also_in_a_hash_set() {
+    #[derive(PartialEq, Eq, Hash, Serialize, Deserialize)]
+    struct Item {
+        id: u8,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        tag: Option<u8>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        note: Option<u8>,
+        #[serde(alias = "a", skip_serializing_if = "Option::is_none")]
+        first: Option<u8>,
+        #[serde(alias = "b", skip_serializing_if = "Option::is_none")]
+        second: Option<u8>,
+    }
+    let item = |id| {
+        format!(r#"{{"id":{id},"note":null{}}}"#, if id % 2 == 0 { r#","tag":1"# } else { "" })
+    };
+    let items = format!("[{}]", (0..40).map(item).collect::<Vec<_>>().join(","));
+
+    assert!(!upgrade::<HashSet<Item>>(&items, &[]).findings.has_alias, "V8");
+    assert!(
+        upgrade::<Item>(r#"{"id":1,"a":1,"b":2}"#, &[]).findings.has_alias,
+        "V8: two in one struct"
+    );
+}
+
+#[test]
+fn a_field_that_is_added_beside_a_flattened_map_is_exposed() {
+    #[derive(Serialize, Deserialize)]
+    struct Open {
+        #[serde(default)]
+        added: i64,
+        #[serde(flatten)]
+        rest: HashMap<String, i64>,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Plain {
+        #[serde(default)]
+        added: i64,
+        a: i64,
+    }
+
+    assert!(upgrade::<Open>(r#"{"a":1}"#, &[]).findings.has_exposed_field, "V8");
+    assert!(!upgrade::<Open>(r#"{"added":0,"a":1,"b":2}"#, &[]).findings.has_exposed_field);
+    assert!(!upgrade::<Plain>(r#"{"a":1}"#, &[]).findings.has_exposed_field);
+}
+
+#[test]
+fn the_order_of_a_text_proves_a_difference_only_if_it_is_declared_as_one() {
+    /// Stands for a set that is written as one text.
+    struct Joined(&'static str);
+
+    impl Serialize for Joined {
+        fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            to.serialize_str(self.0)
+        }
+    }
+
+    let [one, reordered, other] =
+        ["1,2", "2,1", "1,3"].map(|text| hashes(&[Joined(text)]).expect("hashed"));
+    assert!(one.ordered != reordered.ordered && one.unordered == reordered.unordered, "V13");
+    assert_ne!(one.unordered, other.unordered, "V13");
+
+    let [one, reordered] = ["1,2", "2,1"].map(|text| hashes(&[text.to_owned()]).expect("hashed"));
+    assert_ne!(one.unordered, reordered.unordered, "V13");
 }

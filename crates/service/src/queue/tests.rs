@@ -102,7 +102,8 @@ fn a_command_takes_effect_once_if_answered_and_never_if_refused() {
                 _ if in_flight.is_empty() => {}
                 kind => {
                     let (number, attempt) = in_flight.swap_remove(rng.usize(..in_flight.len()));
-                    let unknown = ProposeError::OutcomeUnknown(oarlock_raftnode::Unknown::Deadline);
+                    let unknown =
+                        ProposeError::OutcomeUnknown(oarlock_raftnode::error::Unknown::Deadline);
                     let result = match kind {
                         ..11 => Err(ProposeError::Transferring),
                         11..13 => Err(unknown).inspect_err(|_| delayed.push(attempt)),
@@ -151,7 +152,7 @@ fn an_attempt_without_an_answer_is_repeated_and_gets_the_first_answer() {
     let second = world.propose(7, 0);
     let (number, attempt) = world.queue.next_attempt().expect("it is due");
     world.apply(&attempt);
-    let unknown = ProposeError::OutcomeUnknown(oarlock_raftnode::Unknown::Snapshot);
+    let unknown = ProposeError::OutcomeUnknown(oarlock_raftnode::error::Unknown::Snapshot);
     world.queue.handle(number, Err(unknown));
     assert_eq!(world.answer_all(), 0, "the repetition waits for a tick");
     world.tick(0, 0);
@@ -219,6 +220,7 @@ fn long_answers_end_no_session_and_are_not_kept() {
             "x".repeat(len)
         }
     }
+
     let (mut cluster, _) = machine::new::<Echo>(Path::new(""));
     let mut apply = |index, command: SessionCommand| {
         cluster.apply(&Committed::new(index, 1, &command.encode())).expect("it decodes")
@@ -227,6 +229,7 @@ fn long_answers_end_no_session_and_are_not_kept() {
         let (data, _) = codec::encode_command::<Echo>(&len).expect("a number");
         SessionCommand::Request(Request::new(ClientId::new(client, 0), number, 0, data))
     };
+
     for client in 1..=5 {
         apply(client, SessionCommand::Open(0));
         for number in 1..=1000 {

@@ -10,12 +10,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use fastrand::Rng;
 use oarlock_raftnode::{Bytes, Committed, Levels, SnapshotId, StateMachine};
 
-use super::{SimulationError, is_same, panic_text, shown};
+use super::{SimulationError, is_same, panic_text, shown, shown_apart};
 use crate::machine::{Machine, is_unknown_migration};
 use crate::{Service, codec};
 
 /// The most commands before the upgrade, during it, and after it.
 const COMMANDS: usize = 24;
+/// The commands of a long history, after so many of which both versions are compared each time.
+const LONG_HISTORY: (usize, usize) = (1000, 50);
 
 /// Runs an upgrade from the service `Old` to `New`, once for each seed. Clients first propose the commands that
 /// `old_command` generates. Then they also propose those commands from `new_command` whose [version](Service::version)
@@ -26,6 +28,10 @@ const COMMANDS: usize = 24;
 /// end with equal states. That finds a changed rule, a new field in an old command, a field that is dropped or renamed,
 /// and a migration that panics or is not deterministic. It also fails if `New` drops a migration of `Old` without
 /// naming it in [`Service::REMOVED_MIGRATION`]. Use [`simulate`](super::simulate) for each version by itself.
+///
+/// For each seed, up to 24 commands come before the upgrade, during it, and after it. Both versions also replay a
+/// history of 1,000 old commands, which finds a changed rule that only a longer history meets. Let the generators
+/// choose among few keys, so that commands meet the same data, and run more seeds for rarer cases.
 ///
 /// ```
 /// # use oarlock_service::{Rng, Service, simulate_upgrade};
@@ -103,17 +109,50 @@ where
         }
     }
 
-    let member = until_rise::<Old, New>(&log, first_upgrade)?;
+    let member = until_upgrade::<Old, New>(&log, first_upgrade)?;
 
-    // A command of an old member may be committed between the rise and the migrations.
-    let rise = log.len();
+    // A command of an old member may be committed between the level upgrade and the migrations.
+    let upgrade = log.len();
     log.push(Logged::of::<Old>(&old_command(rng))?.0);
     log.extend(migrations::<New>(Old::VERSION));
     let migrated = log.len();
     for _ in 0..COMMANDS {
         log.push(Logged::of::<New>(&new_command(rng))?.0);
     }
-    after_rise(member, &log, rise..migrated, invariant)
+    after_upgrade(member, &log, upgrade..migrated, invariant)?;
+
+    replay_long_history::<Old, New>(rng, old_command)
+}
+
+/// Compares the versions only now and then. After a difference, [`until_upgrade`] finds the command.
+fn replay_long_history<Old, New>(
+    rng: &mut Rng,
+    old_command: &impl Fn(&mut Rng) -> Old::Command,
+) -> Result<(), String>
+where
+    Old: Service<Command: Debug>,
+    New: Service + Debug + PartialEq,
+{
+    let (len, step) = LONG_HISTORY;
+    let mut log = migrations::<Old>(0);
+    let mut old = Member::<Old>::new(Old::VERSION);
+    old.apply(&log, 0..log.len())?;
+    let mut new = old.restart::<New>()?;
+
+    while log.len() < len {
+        let start = log.len();
+        for _ in 0..step {
+            log.push(Logged::of::<Old>(&old_command(rng))?.0);
+        }
+        old.apply(&log, start..log.len())?;
+        new.apply(&log, start..log.len())?;
+
+        let cause = || "old commands have another effect in the other version".into();
+        if let Err(report) = new.compare(&old.restart()?, cause) {
+            return until_upgrade::<Old, New>(&log, usize::MAX).and(Err(report));
+        }
+    }
+    Ok(())
 }
 
 /// Fails unless `New` has or names each migration that `Old` has or names (V12).
@@ -139,7 +178,11 @@ impl Logged {
     fn of<S: Service<Command: Debug>>(command: &S::Command) -> Result<(Self, u32), String> {
         let (data, needed) =
             codec::encode_command::<S>(command).map_err(|error| super::refused(command, &error))?;
-        let shown = format!("the command {} of version {}", shown(command), S::VERSION);
+        let shown = format!(
+            "the command {} (written by version {}, whose `version` gives {needed})",
+            shown(command),
+            S::VERSION
+        );
         Ok((Self { data, shown }, needed))
     }
 }
@@ -154,7 +197,7 @@ fn migrations<S: Service>(after: u32) -> Vec<Logged> {
 }
 
 /// Returns a member at the end of `log`, which all others equal.
-fn until_rise<Old: Service, New: Service + Debug + PartialEq>(
+fn until_upgrade<Old: Service, New: Service + Debug + PartialEq>(
     log: &[Logged],
     first_upgrade: usize,
 ) -> Result<Member<New>, String> {
@@ -189,7 +232,7 @@ fn until_rise<Old: Service, New: Service + Debug + PartialEq>(
     Ok(last)
 }
 
-fn after_rise<New: Service + Debug + PartialEq>(
+fn after_upgrade<New: Service + Debug + PartialEq>(
     mut member: Member<New>,
     log: &[Logged],
     window: Range<usize>,
@@ -267,11 +310,7 @@ impl<S: Service> Member<S> {
         if is_same(&one, &other) {
             return Ok(());
         }
-        Err(format!(
-            "members differ, because {}.\n  one:   {}\n  other: {}",
-            cause(),
-            shown(&one),
-            shown(&other)
-        ))
+        let [one, other] = shown_apart(&one, &other);
+        Err(format!("members differ, because {}.\n  one:   {one}\n  other: {other}", cause()))
     }
 }

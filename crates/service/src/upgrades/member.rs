@@ -11,7 +11,7 @@ use crate::machine::Machine;
 
 #[derive(Clone, Debug)]
 enum Logged {
-    Rise(u32),
+    LevelUpgrade(u32),
     Entry(Bytes),
 }
 
@@ -25,13 +25,14 @@ pub(super) struct Data {
 }
 
 impl Data {
-    pub(super) fn founded_by(program: &Program) -> Self {
+    pub(super) fn bootstrapped_by(program: &Program) -> Self {
         Self { level: program.version, ..Self::default() }
     }
 
     fn reached(&self) -> u32 {
-        let rises = self.log.iter().map(|it| if let Logged::Rise(level) = it { *level } else { 0 });
-        rises.fold(self.level, u32::max)
+        let levels =
+            self.log.iter().map(|it| if let Logged::LevelUpgrade(level) = it { *level } else { 0 });
+        levels.fold(self.level, u32::max)
     }
 }
 
@@ -76,9 +77,9 @@ impl<const V: u32, const LIST: usize, const GONE: u32> Running<V, LIST, GONE> {
         }
         let mut member = Self { machine, data: Data { log: Vec::new(), ..data } };
         data.log.into_iter().try_for_each(|logged| member.append(logged))?;
-        member.append(Logged::Rise(V))?;
+        member.append(Logged::LevelUpgrade(V))?;
         loop {
-            if member.machine.shared.versions.take_snapshot_wish::<State<V, LIST, GONE>>() {
+            if member.machine.shared.versions.take_wanted_snapshot::<State<V, LIST, GONE>>() {
                 member.snapshot()?;
             }
             let Some(version) = member.machine.shared.versions.next_migration() else {
@@ -91,7 +92,7 @@ impl<const V: u32, const LIST: usize, const GONE: u32> Running<V, LIST, GONE> {
 
     fn append(&mut self, logged: Logged) -> Result<(), ApplyError> {
         match &logged {
-            Logged::Rise(level) => self.machine.level_changed(*level),
+            Logged::LevelUpgrade(level) => self.machine.level_changed(*level),
             Logged::Entry(data) => _ = self.machine.apply(&Committed::new(1, 1, data))?,
         }
         self.data.log.push(logged);

@@ -66,8 +66,10 @@ fn each_stored_value_arrives_or_the_start_is_refused() {
         for _ in 0..run.random.u32(2..=5) {
             run.draw_program();
         }
+
         for first in 0..run.programs.len() {
-            let mut stored = vec![(first, Data::founded_by(&run.programs[first].0), Values::new())];
+            let mut stored =
+                vec![(first, Data::bootstrapped_by(&run.programs[first].0), Values::new())];
             for at in first..run.programs.len() {
                 for (writer, data, values) in stored.clone() {
                     match run.load(writer, at, data, values) {
@@ -101,8 +103,8 @@ impl Run {
                 vec![amount, Field { name: REMOVED, ..self.field() }, self.field(), self.field()];
             return self.programs.push((Program { fields, ..Program::default() }, true));
         };
-        let mut is_sound = program.version < 3 && self.random.u8(..4) > 0;
-        if is_sound {
+        let mut is_healthy = program.version < 3 && self.random.u8(..4) > 0;
+        if is_healthy {
             program.version += 1;
             let removable =
                 program.migrations.iter().copied().find(|it| *it > program.removed_migration);
@@ -121,15 +123,15 @@ impl Run {
                 0 if field.alias.is_none() => {
                     (field.alias, field.name) = (Some(field.name), new.name);
                 }
-                0 | 1 => (field.name, is_sound) = (new.name, false),
-                2 => (_, is_sound) = (program.fields.remove(at), false),
+                0 | 1 => (field.name, is_healthy) = (new.name, false),
+                2 => (_, is_healthy) = (program.fields.remove(at), false),
                 _ if field.kind == Type::Nested => {} // `apply_at` treats it in a way of its own
                 _ if field.kind == Type::U32 && new.kind != Type::F32 => field.kind = Type::U64,
-                3 if field.kind == Type::List => (field.kind, is_sound) = (Type::Set, false),
-                _ => (field.kind, is_sound) = (new.kind, false),
+                3 if field.kind == Type::List => (field.kind, is_healthy) = (Type::Set, false),
+                _ => (field.kind, is_healthy) = (new.kind, false),
             }
         }
-        self.programs.push((program, is_sound));
+        self.programs.push((program, is_healthy));
     }
 
     /// Starts a program on what the `writer` has stored. Unless that is refused, returns what it stores in turn: a log,
@@ -141,12 +143,12 @@ impl Run {
         data: Data,
         mut values: Values,
     ) -> Option<[(usize, Data, Values); 2]> {
-        let (program, is_sound) = self.programs[at].clone();
+        let (program, is_healthy) = self.programs[at].clone();
         let mut member = match start(&program, data.clone()) {
             Ok(member) => member,
             Err(error) => {
                 let (seed, error) = (self.seed, error.to_string());
-                let must_start = writer == at || writer + 1 == at && is_sound;
+                let must_start = writer == at || writer + 1 == at && is_healthy;
                 assert!(!must_start, "seed {seed}: program {at} is refused without need: {error}");
                 self.follow_advice(writer, at, data, &error);
                 return None;
@@ -168,7 +170,7 @@ impl Run {
     /// If all changes follow the documentation, going through each version gets any state to the newest.
     fn follow_advice(&self, writer: usize, at: usize, mut data: Data, error: &str) {
         let (seed, steps) = (self.seed, &self.programs[writer + 1..=at]);
-        if steps.iter().all(|(_, is_sound)| *is_sound) {
+        if steps.iter().all(|(_, is_healthy)| *is_healthy) {
             let named = format!("Go through version {},", self.programs[at].0.removed_migration);
             assert!(error.contains(&named), "seed {seed}: {error}");
             for (program, _) in steps {

@@ -1,13 +1,16 @@
 //! Backups, and the rescue of a cluster that has lost its majority.
 
 use std::fs;
+use std::time::SystemTime;
 
-use oarlock_service::raftnode::WalOptions;
-use oarlock_service::raftnode::bootstrap::{Boot, Standalone, ask_members, boot};
+use oarlock_service::raftnode::SnapshotView;
+use oarlock_service::raftnode::bootstrap::{Boot, Standalone, ask_members_with, boot};
 use oarlock_service::raftnode::membership::UncommittedTail;
+use oarlock_service::raftnode::storage::WalOptions;
+use oarlock_service::raftnode::transport::TcpOptions;
 use oarlock_service::{Error, Node};
 
-use crate::support::{BOUND, Sites, Tally, fails, started, total, until};
+use crate::support::{BOUND, Sites, Tally, fails, leader, started, total, wait_for};
 use crate::versions::{New, NewCommand, Old};
 
 /// Of a `Tally` to which 7 was proposed, by a session that is still open.
@@ -35,8 +38,10 @@ fn three_founders_restore_one_backup_of_a_hash_map_and_restart() {
     assert_eq!(total(&nodes[2]), 51);
 
     let id = nodes[0].handle().id();
-    until("its directory is known", || {
-        ask_members(&[sites.urls[1..2].to_vec()], BOUND)[0].as_ref()?.birth(id)
+    wait_for("its directory is known", || {
+        ask_members_with(&TcpOptions::new(), &[sites.urls[1..2].to_vec()], BOUND)[0]
+            .as_ref()?
+            .directory_id(id)
     });
     drop(nodes.remove(0));
     sites.wipe(0);
@@ -61,6 +66,45 @@ fn a_backup_of_the_first_format_is_restored_and_no_damaged_one() {
     assert!(!sites.dir(0).exists());
     let tally = restore(GOLDEN).expect("it is whole").read(Tally::clone).wait().expect("a read");
     assert_eq!(tally, Tally { counts: [(7, 1)].into(), total: 1 });
+}
+
+#[test]
+fn each_restore_of_a_backup_of_an_earlier_release_leads_in_a_higher_term() {
+    let mut highest = 1_000_000; // the cluster from which the backup comes had fewer elections
+    for members in [3, 1] {
+        let sites = Sites::new(members);
+        let path = sites.root.path().join("backup");
+        fs::write(&path, GOLDEN).expect("it is written");
+        let calls: Vec<_> =
+            (0..members).map(|at| sites.at::<Tally>(at).restore(&path, &sites.urls)).collect();
+        let nodes: Vec<_> = calls.into_iter().map(started).collect();
+        assert_eq!(nodes[0].propose(1).wait().ok(), Some(2));
+
+        let term = nodes[leader(&nodes)].leadership().wait().expect("it leads").term;
+        assert!(term > highest, "V11: {term} after {highest}");
+        highest = nodes[0].handle().vitals().term.max(term);
+        drop(nodes);
+
+        assert_eq!(total(&sites.found::<Tally>(members)[0]), 2);
+        wait_for("as many seconds as elections", || {
+            (SystemTime::UNIX_EPOCH.elapsed().ok()?.as_secs() >= highest).then_some(())
+        });
+    }
+}
+
+#[test]
+fn the_handle_writes_a_backup_that_restores_and_none_goes_into_the_members_directory() {
+    let (sites, other) = (Sites::new(1), Sites::new(1));
+    let node = sites.found::<Tally>(1).remove(0);
+    node.propose(7).wait().expect("it is applied");
+    for inside in ["backup", "wal/backup", "../0/backup"] {
+        fails(node.backup(sites.dir(0).join(inside)).wait(), "name another place");
+    }
+
+    let path = sites.root.path().join("backup");
+    let mut view = node.handle().backup(BOUND).wait().expect("a view");
+    view.write_to(&mut fs::File::create(&path).expect("a file")).expect("room");
+    assert_eq!(total(&started(other.at(0).restore(&path, &other.urls))), 1);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use oarlock_service::raftnode::sessions::Limits;
 use oarlock_service::{Error, Node, NodeEvent, Service, Unknown};
 use serde::{Deserialize, Serialize};
 
-use crate::support::{BOUND, Sites, Tally, fails, leader, started, total, until};
+use crate::support::{BOUND, Sites, Tally, fails, leader, started, total, wait_for};
 
 #[test]
 fn answered_commands_are_there_after_a_restart() {
@@ -30,6 +30,7 @@ fn commands_take_effect_once_while_leaders_are_cut_off() {
     let hasty = |at| sites.at(at).config(|it| it.request_timeout(Duration::from_millis(200)));
     let nodes: Vec<Node<Tally>> = (0..3).map(|at| started(hasty(at).found(&sites.urls))).collect();
     let (next, is_done) = (AtomicU64::new(0), AtomicBool::new(false));
+
     thread::scope(|scope| {
         for node in nodes.iter().cycle().take(9) {
             scope.spawn(|| {
@@ -40,14 +41,15 @@ fn commands_take_effect_once_while_leaders_are_cut_off() {
         }
         for _ in 0..3 {
             let (cut, before) = (&nodes[leader(&nodes)], next.load(Ordering::Relaxed));
-            until("commands", || (next.load(Ordering::Relaxed) > before + 50).then_some(()));
+            wait_for("commands", || (next.load(Ordering::Relaxed) > before + 50).then_some(()));
             cut.handle().pause();
-            until("its end", || (cut.handle().leader() != cut.handle().id()).then_some(()));
+            wait_for("its end", || (cut.handle().leader() != cut.handle().id()).then_some(()));
             leader(&nodes);
             cut.handle().resume();
         }
         is_done.store(true, Ordering::Relaxed);
     });
+
     let tally = nodes[0].read(Tally::clone).wait().expect("it is confirmed");
     let proposed = next.into_inner();
     assert_eq!((tally.total, tally.counts.len() as u64), (proposed, proposed), "V1");
@@ -73,7 +75,7 @@ fn many_more_commands_than_a_session_holds_run_before_they_are_waited_for() {
     let sites = Sites::new(1);
     let node = &sites.found::<Tally>(1)[0];
     let calls: Vec<_> = (0..5000).map(|number| node.propose(number)).collect();
-    until("all of them", || (total(node) == 5000).then_some(()));
+    wait_for("all of them", || (total(node) == 5000).then_some(()));
     let mut answers: Vec<_> = calls.into_iter().map(|call| call.wait().expect("applied")).collect();
     answers.sort_unstable();
     assert_eq!(answers, Vec::from_iter(1..=5000));
@@ -110,9 +112,10 @@ fn without_a_majority_the_outcome_is_unknown_only_if_the_command_was_proposed() 
     leader.propose(0).wait().expect("it opens a session");
     follower.handle().pause();
     let hasty = |node: &Node<Tally>| node.with_timeout(Duration::from_millis(300));
+
     // On a slow machine the deadline can pass before the command is proposed, so the log must show it.
     let (before, mut timeout) = (leader.handle().status().last_index, Duration::from_millis(150));
-    let proposed = until("the command to be proposed", || {
+    let proposed = wait_for("the command to be proposed", || {
         timeout *= 2;
         let result = leader.with_timeout(timeout).propose(1).wait();
         (leader.handle().status().last_index > before).then_some(result)
@@ -121,6 +124,7 @@ fn without_a_majority_the_outcome_is_unknown_only_if_the_command_was_proposed() 
     let refused = fails(hasty(follower).propose(2).wait(), "has had no effect");
     assert!(!unknown.is_definite(), "{unknown:?}");
     assert!(refused.is_definite(), "{refused:?}");
+
     follower.handle().resume();
     follower.propose(3).wait().expect("the majority is back");
     let counts = leader.read(|tally| tally.counts.clone()).wait().expect("it is confirmed");
@@ -135,7 +139,7 @@ fn a_command_is_definitely_refused_while_no_leader_is_known() {
         nodes[0].propose(1).wait().expect("it opens a session");
         nodes.remove(0)
     };
-    until("the leader's end", || (node.handle().leader() == 0).then_some(()));
+    wait_for("the leader's end", || (node.handle().leader() == 0).then_some(()));
     let refused = node.with_timeout(Duration::from_millis(100)).propose(2).wait();
     assert!(matches!(refused, Err(Error::Refused(ProposeError::NoLeader))), "{refused:?}");
 }
@@ -242,6 +246,7 @@ fn a_command_is_appended_once_however_late_its_answer_is() {
     let (sites, request_timeout) = (Sites::new(3), Duration::from_millis(50));
     let hasty = |at| sites.at(at).config(|it| it.request_timeout(request_timeout));
     let nodes: Vec<Node<Tally>> = (0..3).map(|at| started(hasty(at).found(&sites.urls))).collect();
+
     for node in &nodes {
         node.propose(0).wait().expect("it opens a session");
         let before = node.handle().stats().proposals;
@@ -254,6 +259,7 @@ fn a_command_is_appended_once_however_late_its_answer_is() {
             is_proposed.wait();
             calls
         });
+
         for call in calls {
             call.wait().expect("its first entry answers");
         }

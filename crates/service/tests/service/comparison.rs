@@ -7,7 +7,7 @@ use std::time::Duration;
 use oarlock_service::{Node, NodeEvent, Service};
 use serde::{Deserialize, Serialize};
 
-use crate::support::{BOUND, Sites, event, started, until};
+use crate::support::{BOUND, Sites, event, started, wait_for};
 use crate::versions::{New, NewCommand, Old, OldCommand};
 
 fn compared<S: Service>(sites: &Sites, site: usize) -> Node<S> {
@@ -24,7 +24,7 @@ fn compared<S: Service>(sites: &Sites, site: usize) -> Node<S> {
 /// Waits for a comparison that begins after this call, and has at least `answers` answers.
 fn assert_equal<S: Service>(node: &Node<S>, answers: usize) {
     let begun = node.handle().read_index().wait().unwrap_or(node.handle().vitals().commit);
-    let comparison = until("a comparison", || {
+    let comparison = wait_for("a comparison", || {
         Some(node.handle().comparison())
             .filter(|it| it.index > begun && it.answered.len() >= answers)
     });
@@ -54,7 +54,7 @@ fn a_member_that_differs_is_named_and_the_order_of_hashes_is_no_difference() {
     nodes[0].propose(false).wait().expect("it is applied");
     assert_equal(&nodes[0], 3);
     nodes[0].propose(true).wait().expect("it is applied");
-    let odd = nodes.iter().find(|node| node.read(|it| it.0.len() > 100).wait().expect("a read"));
+    let odd = nodes.iter().find(|node| !matches!(node.read(|it| it.0.len()).wait(), Ok(100)));
     for node in &nodes {
         // A comparison that lacks a voter's answer says so, and a later one decides.
         let alarm = event(

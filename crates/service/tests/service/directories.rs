@@ -7,7 +7,7 @@ use oarlock_service::Node;
 use oarlock_service::raftnode::Levels;
 
 use crate::start::{start_all, until_voters};
-use crate::support::{BOUND, Sites, Tally, fails, started, total, until};
+use crate::support::{BOUND, Sites, Tally, fails, started, total, wait_for};
 
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a directory");
@@ -53,7 +53,7 @@ fn of_two_diverged_survivors_neither_is_recommended_and_either_can_be_chosen() {
     for (own, other) in [(0, 1), (1, 0)] {
         let running = started(sites.at::<Tally>(other).start(&sites.urls));
         let handle = running.handle();
-        until("its replay", || {
+        wait_for("its replay", || {
             let vitals = handle.vitals();
             (vitals.commit > 0 && vitals.applied == vitals.commit).then_some(())
         });
@@ -90,7 +90,7 @@ fn a_volume_that_was_missing_for_one_start_is_repaired() {
     let sites = Sites::new(3);
     let repairing = |site| sites.at::<Tally>(site).repair_if_damaged();
     let mut nodes = start_all(&sites, 3, repairing);
-    until("a history id", || nodes[2].handle().cluster().history());
+    wait_for("a history id", || nodes[2].handle().cluster().history());
     add_twice(&nodes, 1);
     nodes.truncate(2);
     let volume = sites.root.path().join("volume");
@@ -144,7 +144,7 @@ fn a_copy_of_a_founder_that_was_replaced_ends_when_its_address_is_dialled() {
     let sites = Sites::new(4);
     let alone = sites.found::<Tally>(1);
     add_twice(&alone, 1);
-    until("a history id", || alone[0].handle().cluster().history());
+    wait_for("a history id", || alone[0].handle().cluster().history());
     drop(alone);
     copy(&sites.dir(0), &sites.dir(3));
     let a = sites.found::<Tally>(1).remove(0);

@@ -3,6 +3,7 @@
 mod backups;
 mod commands;
 mod comparison;
+mod differing;
 mod directories;
 mod first_program;
 mod maps;
@@ -11,6 +12,7 @@ mod nesting;
 mod own_data;
 mod processes;
 mod removed_migrations;
+mod renames;
 mod replays;
 mod reports;
 mod rescue;

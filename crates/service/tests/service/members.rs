@@ -2,12 +2,13 @@
 
 use std::net::TcpListener;
 
-use oarlock_service::raftnode::WalOptions;
 use oarlock_service::raftnode::bootstrap::is_initialised;
+use oarlock_service::raftnode::storage::WalOptions;
+use oarlock_service::raftnode::transport::TcpOptions;
 use oarlock_service::{Error, Node};
 
 use crate::reports;
-use crate::support::{BOUND, Sites, Tally, fails, impatient, leader, started, total, until};
+use crate::support::{BOUND, Sites, Tally, fails, impatient, leader, started, total, wait_for};
 use crate::versions::{New, NewCommand};
 
 fn holds_member(sites: &Sites, site: usize) -> bool {
@@ -51,13 +52,13 @@ fn with_open_joins_several_join_at_once_also_before_the_founder_runs() {
     let founder = Node::<Tally>::at(sites.dir(0), &sites.urls[0]).open_joins();
     let a = started(founder.found(&sites.urls[..1]));
     let others: Vec<_> = joins.into_iter().map(started).collect();
-    until("four voters", || (a.handle().cluster().voters().count() == 4).then_some(()));
+    wait_for("four voters", || (a.handle().cluster().voters().count() == 4).then_some(()));
     assert_eq!(others[2].propose(1).wait().ok(), Some(1));
 }
 
 /// Only invited URLs join (M10).
 #[test]
-fn a_join_that_fails_founds_nothing_and_adds_nobody() {
+fn a_join_that_fails_bootstraps_nothing_and_adds_nobody() {
     let sites = Sites::new(2);
     let join = |members: &[String]| impatient(sites.at::<Tally>(1)).join(members).wait();
     fails(join(&sites.urls), "no member of the cluster answers");
@@ -99,22 +100,22 @@ fn wiped_founder(sites: &Sites) -> [Node<Tally>; 2] {
     let others = [1, 2].map(|site| sites.grow(&a, site));
     a.propose(1).wait().expect("it is applied");
     let knows = |node: &Node<Tally>| node.handle().cluster().members().all(|it| it.is_started());
-    until("all are known", || others.iter().all(knows).then_some(()));
+    wait_for("all are known", || others.iter().all(knows).then_some(()));
     drop(a);
     sites.wipe(0);
     others
 }
 
-/// A founder does not found beside its own cluster (M9).
+/// A founder does not bootstrap beside its own cluster (M9).
 #[test]
 fn a_wiped_founder_of_a_grown_cluster_is_refused_and_comes_back_by_a_join() {
     let sites = Sites::new(3);
     let [b, _c] = &wiped_founder(&sites);
     // The call ends as soon as a member dials, so the long delay only guards against a slow machine.
     let listening = sites.at::<Tally>(0).raftnode(|node| node.founding_delay(BOUND / 6));
-    let founded = listening.found(&sites.urls[..1]).wait();
-    assert!(founded.is_err() && !holds_member(&sites, 0), "M9");
-    fails(founded, "a running cluster has a member at");
+    let bootstrapped = listening.found(&sites.urls[..1]).wait();
+    assert!(bootstrapped.is_err() && !holds_member(&sites, 0), "M9");
+    fails(bootstrapped, "a running cluster has a member at");
     fails(sites.at::<Tally>(0).join(&sites.urls).wait(), "a running cluster has a member at");
 
     b.remove(&sites.urls[0]).wait().expect("two of three run");
@@ -122,12 +123,12 @@ fn a_wiped_founder_of_a_grown_cluster_is_refused_and_comes_back_by_a_join() {
     assert_eq!(total(&started(sites.at(0).join(&sites.urls))), 1);
 }
 
-/// A founder does not found beside its own cluster (M9).
+/// A founder does not bootstrap beside its own cluster (M9).
 #[test]
 fn a_wiped_founder_that_was_not_dialled_in_time_ends_when_it_is() {
     let sites = Sites::new(3);
     let others = wiped_founder(&sites);
-    let a = until("a start between two dials", || {
+    let a = wait_for("a start between two dials", || {
         sites.at::<Tally>(0).found(&sites.urls[..1]).wait().ok()
     });
     let end = a.handle().until_end().wait_timeout(BOUND / 6);
@@ -140,13 +141,13 @@ fn a_wiped_founder_that_was_not_dialled_in_time_ends_when_it_is() {
     fails(again, "or never was in it");
 }
 
-/// M9. After the removal nobody dials the founder, so it founds again.
+/// M9. After the removal nobody dials the founder, so it bootstraps again.
 #[test]
 fn a_join_does_not_restart_a_cluster_that_a_removed_founder_has_begun() {
     let sites = Sites::new(3);
     let [b, _c] = &wiped_founder(&sites);
     b.remove(&sites.urls[0]).wait().expect("two of three run");
-    drop(until("a start", || sites.at::<Tally>(0).found(&sites.urls[..1]).wait().ok()));
+    drop(wait_for("a start", || sites.at::<Tally>(0).found(&sites.urls[..1]).wait().ok()));
     b.invite(&sites.urls[0]).wait().expect("the URL is free");
     let joined = sites.at::<Tally>(0).join(&sites.urls).wait();
     assert!(joined.is_err(), "M9: it runs a cluster of its own");
@@ -161,9 +162,13 @@ fn one_of_several_founders_is_refused_after_it_was_wiped() {
     let sites = Sites::new(3);
     let mut nodes = sites.found::<Tally>(3);
     let asked = [sites.urls[1..2].to_vec()];
-    until("its directory is known", || {
-        let known = oarlock_service::raftnode::bootstrap::ask_members(&asked, BOUND);
-        known[0].as_ref()?.birth(nodes[0].handle().id())
+    wait_for("its directory is known", || {
+        let known = oarlock_service::raftnode::bootstrap::ask_members_with(
+            &TcpOptions::new(),
+            &asked,
+            BOUND,
+        );
+        known[0].as_ref()?.directory_id(nodes[0].handle().id())
     });
     drop(nodes.remove(0));
     sites.wipe(0);
@@ -202,7 +207,7 @@ fn a_removal_that_would_stop_the_cluster_is_refused() {
     down.stop().wait().expect("it stops");
 
     // Counting the links would not do: the one to the stopped member can outlast the dial of the other.
-    until("it is missed", || {
+    wait_for("it is missed", || {
         let links = nodes[0].handle().status().links;
         let connected = links.iter().filter(|link| link.connected_ms.is_some());
         connected.map(|link| link.id).eq([nodes[1].handle().id()]).then_some(())
@@ -223,7 +228,7 @@ fn two_of_three_founders_take_commands_of_a_later_version_and_invite() {
     assert_eq!(nodes[0].handle().levels().library, 4, "the third may run an earlier release");
     let _joined = sites.grow(&nodes[0], 3);
     nodes[0].remove(&sites.urls[2]).wait().expect("it is down");
-    until("a history id", || nodes[0].handle().cluster().history());
+    wait_for("a history id", || nodes[0].handle().cluster().history());
 }
 
 /// One decision admits a start (M13).

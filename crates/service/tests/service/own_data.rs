@@ -10,7 +10,7 @@ use oarlock_service::raftnode::{
     StateMachine,
 };
 
-use crate::support::{BOUND, Sites, until};
+use crate::support::{BOUND, Sites, wait_for};
 
 /// The applied index, which outlives the node.
 #[derive(Clone, Default)]
@@ -53,10 +53,10 @@ fn a_member_whose_snapshot_has_no_content_is_rescued() {
     };
     let node = setup(0).found(&sites.urls, database.clone()).expect("it starts");
     let other = setup(1).found(&sites.urls, Database::default()).expect("it starts");
-    until("the level", || (node.levels().library >= 3).then_some(()));
-    let index = until("a command", || node.propose("x").wait().ok()).index;
+    wait_for("the level", || (node.levels().library >= 3).then_some(()));
+    let index = wait_for("a command", || node.propose("x").wait().ok()).index;
     node.compact_log(index, BOUND).wait().expect("it is compacted");
     drop((other, node));
     let node = setup(0).start(&sites.urls, StartMode::Rescue, database).expect("it is rescued");
-    assert!(until("a command", || node.propose("y").wait().ok()).index > index);
+    assert!(wait_for("a command", || node.propose("y").wait().ok()).index > index);
 }

@@ -27,6 +27,7 @@ fn each_acknowledged_command_counts_once_while_leaders_are_killed() {
     member::run_if_child();
     let mut cluster = Cluster::new();
     cluster.start_all(0);
+
     for round in 0..rounds(8) {
         let leader = cluster.leader();
         let killed = match round % 4 {
@@ -35,6 +36,7 @@ fn each_acknowledged_command_counts_once_while_leaders_are_killed() {
             _ => vec![leader],
         };
         cluster.kill(&killed);
+
         // In the other rounds, the old leader is back before the election.
         if round % 4 == 0 {
             cluster.progress(&others(leader));

@@ -1,10 +1,10 @@
-//! A program that drops a migration without naming it is warned, and fails its simulated upgrade.
+//! A program that drops a migration without naming it is refused or warned, and fails its simulated upgrade.
 
 use oarlock_service::{Call, Node, Rng, Service, simulate_upgrade};
 use serde::{Deserialize, Serialize};
 
 use crate::reports;
-use crate::support::{BOUND, Sites, started, until};
+use crate::support::{BOUND, Sites, fails, started, wait_for};
 
 /// Only version 41 has the migration from euros to cents. No other test has these versions, so the logger can tell
 /// their warnings from others.
@@ -63,7 +63,7 @@ fn the_warning_of_a_skipped_migration_goes_by_the_version_in_force() {
 
         let (released, warnings) = deposit::<42>(other.at(0).found(&other.urls));
         assert_eq!(warnings, SKIPPED, "V12: the program's own snapshot");
-        until("the rise", || (released.handle().levels().machine == 42).then_some(()));
+        wait_for("the rise", || (released.handle().levels().machine == 42).then_some(()));
         released.propose(7).wait().expect("the commit of the rise is written with it");
         drop(released);
         let warnings = deposit::<42>(other.at(0).found(&other.urls)).1;
@@ -90,4 +90,19 @@ fn a_simulated_upgrade_fails_if_a_migration_is_dropped_without_being_named() {
         let report = outcome.expect_err("V12: the migration is not named");
         assert!(report.contains("set `Service::REMOVED_MIGRATION` to 41"), "{report}");
     }
+}
+
+/// No state skips a migration (V12).
+#[test]
+fn an_upgrade_does_not_start_on_a_state_that_has_run_a_migration_which_it_does_not_name() {
+    let sites = Sites::new(1);
+    let old = sites.found::<Account<41>>(1).remove(0);
+    wait_for("the snapshot after the migration", || {
+        (old.handle().status().snapshot_index > 0).then_some(())
+    });
+    drop(old);
+
+    let unnamed = sites.at::<Account<42>>(0).found(&sites.urls).wait();
+    fails(unnamed, "set `Service::REMOVED_MIGRATION` to 41");
+    sites.found::<Account<42, 41>>(1)[0].propose(7).wait().expect("it is named");
 }

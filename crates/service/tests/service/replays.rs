@@ -1,18 +1,23 @@
-//! A member reports a replay that builds another state than it had, and no other replay (O30, V10).
+//! A member does not start if its replay builds another state than it had. Every other replay starts (V14).
 
+use std::collections::HashSet;
 use std::time::Duration;
 
-use oarlock_service::{Node, Service, Setup};
+use oarlock_service::raftnode::membership::ProposalId;
+use oarlock_service::raftnode::raft::eraftpb::Entry;
+use oarlock_service::raftnode::storage::{LogBatch, LogStore, WalOptions};
+use oarlock_service::raftnode::wire::{ComparisonStep, Payload};
+use oarlock_service::{Error, Node, Service, Setup};
 use serde::{Deserialize, Serialize};
 
 use crate::reports;
-use crate::support::{BOUND, Sites, started, until};
+use crate::support::{BOUND, Sites, fails, started, wait_for};
 
 const INTERVAL: Duration = Duration::from_millis(300);
 
 /// An account, before and after the fix that refuses an overdraft.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Account<const IS_FIXED: bool, const V: u32 = 0>(i64);
+pub(crate) struct Account<const IS_FIXED: bool, const V: u32 = 0>(pub(crate) i64);
 
 impl<const IS_FIXED: bool, const V: u32> Service for Account<IS_FIXED, V> {
     type Command = i64;
@@ -25,7 +30,7 @@ impl<const IS_FIXED: bool, const V: u32> Service for Account<IS_FIXED, V> {
     }
 }
 
-fn setup<S: Service>(sites: &Sites, site: usize) -> Setup<S> {
+pub(crate) fn setup<S: Service>(sites: &Sites, site: usize) -> Setup<S> {
     reports::record();
     sites.at(site).config(|config| config.comparison_interval(INTERVAL))
 }
@@ -37,7 +42,7 @@ fn start<S: Service>(sites: &Sites) -> Vec<Node<S>> {
 }
 
 /// Applies a command, and waits until the log of each member holds its answer to a later comparison.
-fn apply_and_compare<S: Service<Command = i64>>(nodes: &[Node<S>], amount: i64) {
+pub(crate) fn apply_and_compare<S: Service<Command = i64>>(nodes: &[Node<S>], amount: i64) {
     let before = nodes[0].handle().read_index().wait().unwrap_or_default();
     nodes[0].propose(amount).wait().expect("it is applied");
     let applied = nodes[0].handle().read_index().wait().expect("it is confirmed");
@@ -45,7 +50,7 @@ fn apply_and_compare<S: Service<Command = i64>>(nodes: &[Node<S>], amount: i64) 
     // A sole member may have compared already, and then compares no more.
     let after = if nodes.len() == 1 { before } else { applied };
     for node in nodes {
-        until("a comparison", || {
+        wait_for("a comparison", || {
             let known = node.handle().comparison();
             (known.index > after && known.answered.contains(&node.handle().id())).then_some(())
         });
@@ -54,7 +59,7 @@ fn apply_and_compare<S: Service<Command = i64>>(nodes: &[Node<S>], amount: i64) 
 
 /// Waits until the member has written no entry for three intervals.
 fn until_idle<S: Service>(node: &Node<S>) {
-    until("V10: an idle member that writes nothing", || {
+    wait_for("V10: an idle member that writes nothing", || {
         let last_index = node.handle().status().last_index;
         std::thread::sleep(3 * INTERVAL);
         (node.handle().status().last_index == last_index).then_some(())
@@ -65,54 +70,151 @@ fn reports_of<S: Service>(node: &Node<S>) -> Vec<String> {
     reports::take(&["replay", &format!("(id {:x})", node.handle().id())])
 }
 
+/// Starts a member with the fix, which is refused. Returns the entry that the error names.
+fn refused(setup: Setup<Account<true>>, sites: &Sites) -> u64 {
+    // These settings would take a snapshot after each entry of the replay.
+    let eager = setup.config(|config| config.snapshot_count(1));
+    let error = fails(eager.found(&sites.urls).wait(), "start the earlier program again");
+    let Error::Replay { index } = error else { panic!("V14: {error:?}") };
+    assert!(error.to_string().contains(&format!("`Setup::accept_replay({index})`")), "{error}");
+    index
+}
+
 #[test]
-fn a_fix_that_changes_old_commands_is_reported_once_by_each_member() {
+fn a_fix_that_changes_old_commands_does_not_start_and_the_earlier_program_does() {
     for members in [1, 3] {
         let sites = Sites::new(members);
         let old = start::<Account<false>>(&sites);
         apply_and_compare(&old, 100); // this comparison does not show the fix
         apply_and_compare(&old, -150);
-        if members == 1 {
-            until_idle(&old[0]);
-        }
         drop(old);
 
-        let new = start::<Account<true>>(&sites);
-        apply_and_compare(&new, 1);
-        for node in &new {
-            assert_eq!(node.read(|account| account.0).wait().ok(), Some(101), "it goes on");
-            assert_eq!(node.handle().comparison().difference, None);
-            let found = until("O30: the report of the replay", || {
-                Some(reports_of(node)).filter(|found| !found.is_empty())
-            });
-            assert_eq!(found.len(), 1, "{found:?}");
+        for site in (0..members).chain(0..members) {
+            refused(setup(&sites, site), &sites);
+        }
+        for node in &start::<Account<false>>(&sites) {
+            assert_eq!(node.read(|account| account.0).wait().ok(), Some(-50), "V14");
         }
     }
 }
 
-/// A limit of V10, which the report has to name.
 #[test]
-fn the_replay_is_checked_against_the_last_hash_whichever_program_took_it() {
-    /// The reports of a start that goes on to take a hash of its own.
-    fn run<S: Service<Command = i64>>(sites: &Sites, amount: i64) -> Vec<String> {
-        let nodes = start::<S>(sites);
-        apply_and_compare(&nodes, amount);
-        until_idle(&nodes[0]);
-        reports_of(&nodes[0])
-    }
+fn the_call_that_the_error_names_accepts_that_replay_and_no_later_one() {
     let sites = Sites::new(1);
-    run::<Account<false>>(&sites, -50);
+    apply_and_compare(&start::<Account<false>>(&sites), -50);
+    let index = refused(setup(&sites, 0), &sites);
+    assert_eq!(refused(setup(&sites, 0).accept_replay(index + 1), &sites), index);
 
-    assert_eq!(run::<Account<true>>(&sites, 1).len(), 1, "the changed program");
-    assert_eq!(run::<Account<true>>(&sites, 1), [""; 0], "its second start");
+    let accepted = started(sites.at::<Account<true>>(0).accept_replay(index).found(&sites.urls));
+    assert!(accepted.handle().status().snapshot_index >= index, "V14: the start takes a snapshot");
+    drop(accepted);
 
-    let earlier = run::<Account<false>>(&sites, 1);
-    assert!(matches!(&earlier[..], [line] if line.contains("whichever program")), "{earlier:?}");
-    assert_eq!(run::<Account<false>>(&sites, 1), [""; 0], "the earlier program's second start");
+    let earlier = start::<Account<false>>(&sites);
+    assert_eq!(earlier[0].read(|account| account.0).wait().ok(), Some(0), "it is final");
+    apply_and_compare(&earlier, -7);
+    drop(earlier);
+    assert!(refused(setup(&sites, 0).accept_replay(index), &sites) > index, "V14");
+}
+
+/// Appends a comparison to the log of a stopped sole member, which answers it with a wrong hash.
+fn append_answer(sites: &Sites, member: u64, unordered: Option<u64>) {
+    let mut log = WalOptions::new(sites.dir(0)).open().expect("the member is stopped");
+    let state = log.state().expect("readable");
+    let index = state.last_index + 1;
+    let steps =
+        [ComparisonStep::Begin, ComparisonStep::Answer { index, fingerprint: 1, unordered }];
+
+    let entries = (index..).zip(steps).map(|(index, step)| {
+        let id = ProposalId { origin: member, incarnation: 1, sequence: 1000 + index };
+        let data = Payload::Comparison { id, step }.encode().to_vec().into();
+        Entry { index, term: state.hard_state.term, data, ..Entry::default() }
+    });
+    let entries: Vec<_> = entries.collect();
+    log.append(&LogBatch { entries: &entries, ..LogBatch::default() }).expect("room");
+    Box::new(log).close().expect("a working disk");
 }
 
 #[test]
-fn a_sole_member_compares_only_after_a_command_and_a_sound_replay_is_not_reported() {
+fn the_hash_of_an_earlier_release_is_only_reported_and_a_late_check_ends_the_member() {
+    for unordered in [None, Some(1)] {
+        let sites = Sites::new(1);
+        let first = sites.found::<Account<false>>(1).remove(0);
+        first.propose(5).wait().expect("it is applied");
+        let id = first.handle().id();
+        drop(first);
+        append_answer(&sites, id, unordered);
+
+        let second = setup::<Account<false>>(&sites, 0).found(&sites.urls).wait();
+        let read =
+            second.and_then(|node| node.with_timeout(BOUND).read(|account| account.0).wait());
+        if unordered.is_some() {
+            fails(read, "accept_replay");
+        } else {
+            assert_eq!(read.ok(), Some(5), "V14");
+            assert_eq!(reports::take(&["may have built", &format!("(id {id:x})")]).len(), 1);
+        }
+    }
+}
+
+/// A hash set that is written as a list, or as one text.
+#[derive(Clone, Default, Deserialize)]
+#[serde(from = "Written")]
+pub(crate) struct Unordered<const AS_TEXT: bool>(pub(crate) HashSet<i64>);
+
+#[derive(Serialize, Deserialize)]
+enum Written {
+    List(Vec<i64>),
+    Text(String),
+}
+
+impl<const AS_TEXT: bool> Serialize for Unordered<AS_TEXT> {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let list: Vec<_> = self.0.iter().copied().collect();
+        let text = serde_json::to_string(&list).expect("numbers");
+        if AS_TEXT { Written::Text(text) } else { Written::List(list) }.serialize(to)
+    }
+}
+
+impl<const AS_TEXT: bool> From<Written> for Unordered<AS_TEXT> {
+    fn from(written: Written) -> Self {
+        Self(match written {
+            Written::List(list) => list.into_iter().collect(),
+            Written::Text(text) => serde_json::from_str(&text).expect("numbers"),
+        })
+    }
+}
+
+impl<const AS_TEXT: bool> Service for Unordered<AS_TEXT> {
+    type Command = i64;
+    type Output = ();
+    fn apply(&mut self, count: i64) {
+        self.0.extend(0..count);
+    }
+}
+
+#[test]
+fn a_hash_set_that_is_written_in_its_own_order_keeps_serving_and_is_named_as_the_cause() {
+    fn check<const AS_TEXT: bool>(members: usize) {
+        let sites = Sites::new(members);
+        apply_and_compare(&start::<Unordered<AS_TEXT>>(&sites), 20);
+
+        let nodes = start::<Unordered<AS_TEXT>>(&sites);
+        apply_and_compare(&nodes, 21);
+        for node in &nodes {
+            node.handle().snapshot_now(BOUND).wait().expect("V4: a snapshot");
+            assert_eq!(node.read(|set| set.0.len()).wait().ok(), Some(21), "V14");
+            let found = reports_of(node);
+            assert!(matches!(&found[..], [line] if line.contains("the order of a")), "{found:?}");
+        }
+    }
+    for members in [1, 3] {
+        check::<false>(members);
+        check::<true>(members);
+    }
+}
+
+#[test]
+fn a_sole_member_compares_only_after_a_command_and_a_healthy_replay_is_not_reported() {
     let sites = Sites::new(1);
     let first = start::<Account<false>>(&sites);
     apply_and_compare(&first, 100);

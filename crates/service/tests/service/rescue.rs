@@ -6,12 +6,13 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use oarlock_service::raftnode::bootstrap::ask_members;
+use oarlock_service::raftnode::bootstrap::ask_members_with;
 use oarlock_service::raftnode::membership::Change;
+use oarlock_service::raftnode::transport::TcpOptions;
 use oarlock_service::{Error, Node, Setup};
 
 use crate::start::{brief, start_all, until_voters};
-use crate::support::{BOUND, Sites, Tally, fails, impatient, leader, started, total, until};
+use crate::support::{BOUND, Sites, Tally, fails, impatient, leader, started, total, wait_for};
 use crate::versions::{New, NewCommand, Old};
 
 fn running(sites: &Sites, count: usize) -> Vec<Node<Tally>> {
@@ -24,7 +25,7 @@ fn stopped_with_a_tail(sites: &Sites) -> usize {
     for node in &nodes {
         node.propose(1).wait().expect("it is applied");
     }
-    until("a command that only the leader has", || {
+    wait_for("a command that only the leader has", || {
         let site = leader(&nodes);
         for node in nodes.iter() {
             node.handle().pause();
@@ -193,7 +194,9 @@ fn no_survivor_is_rescued_while_a_rescued_one_replays_its_log() {
     }
     drop(nodes);
     let first = sites.at::<slow::Tally>(0).rescue();
-    until("it replays", || ask_members(&[sites.urls[..1].to_vec()], BOUND).pop()?);
+    wait_for("it replays", || {
+        ask_members_with(&TcpOptions::new(), &[sites.urls[..1].to_vec()], BOUND).pop()?
+    });
     let second = sites.at::<Tally>(1).rescue().wait();
     assert!(second.is_err(), "M18: there are two clusters");
     fails(second, "has been rescued already");
@@ -228,6 +231,7 @@ fn members_with_another_authority_are_not_lost() {
         fs::write(&files[2], authority.pem()).expect("it is written");
         files
     });
+
     let with = |site, [cert, key, ca]: &[PathBuf; 3]| sites.at::<Tally>(site).tls(cert, key, ca);
     let mut nodes = start_all(&sites, 3, |site| with(site, &ours));
     drop(nodes.pop());

@@ -3,12 +3,12 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 
-use oarlock_service::raftnode::WaitError;
+use oarlock_service::raftnode::error::WaitError;
 use oarlock_service::{Node, Service};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::support::{BOUND, Sites, started, until};
+use crate::support::{BOUND, Sites, started, wait_for};
 
 /// Runs when a clone is serialized, with the number of that pass. So commands arrive at known points of a snapshot.
 type Hook = Arc<Mutex<Option<Box<dyn FnMut(u32) + Send>>>>;
@@ -119,7 +119,7 @@ fn assert_discarded_once<P: Part>(passes: &'static [u32]) {
     let node = sites.found::<State<P>>(1).remove(0);
     node.propose(()).wait().expect("it is applied");
     assert_eq!(snapshot_under_load(&node, passes), Err(WaitError::SnapshotFailed), "V4");
-    until("a later snapshot", || snapshot_under_load(&node, passes).ok());
+    wait_for("a later snapshot", || snapshot_under_load(&node, passes).ok());
     assert_eq!(node.handle().status().snapshot_fault, None);
 
     let text = |state: &State<P>| serde_json::to_string(state).expect("it encodes");
@@ -151,7 +151,7 @@ fn a_discarded_backup_is_taken_again() {
 
 /// Values whose clones or decoded copies differ in ways that do not matter.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Sound {
+struct Healthy {
     map: HashMap<u32, f64>,
     reordered: Reordered,
     text: Option<Arc<str>>,
@@ -187,7 +187,7 @@ impl From<Listed> for Reordered {
     }
 }
 
-impl Part for Sound {
+impl Part for Healthy {
     fn step(&mut self) {
         let next = self.map.len() as u32;
         self.map.extend((next..next + 30).zip([f64::NAN, -0.0, 0.1].into_iter().cycle()));
@@ -198,9 +198,9 @@ impl Part for Sound {
 }
 
 #[test]
-fn a_sound_state_is_encoded_while_commands_go_on() {
+fn a_healthy_state_is_encoded_while_commands_go_on() {
     let sites = Sites::new(1);
-    let node = sites.found::<State<Sound>>(1).remove(0);
+    let node = sites.found::<State<Healthy>>(1).remove(0);
     for _ in 0..2 {
         node.propose(()).wait().expect("it is applied");
         snapshot_under_load(&node, &[1, 2]).expect("it is written");

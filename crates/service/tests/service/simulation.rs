@@ -80,7 +80,7 @@ fn finds(other: Order, texts: &[&str]) {
 
 #[test]
 fn equal_maps_and_sets_in_another_order_are_no_difference() {
-    simulate(0..6, orders(Order::Seen), |store: &Store| store.values.len() <= 8).expect("sound");
+    simulate(0..6, orders(Order::Seen), |store: &Store| store.values.len() <= 8).expect("healthy");
 }
 
 #[test]
@@ -196,10 +196,12 @@ fn a_new_field_in_an_old_command_is_found() {
         |_: &mut Rng| OldSale { price: 9 },
         |rng: &mut Rng| Sale { price: 9, discount: rng.u32(..2) },
     );
-    simulate_upgrade::<OldTill, Till<true>>(0..20, old, new, |_| true).expect("it is sound");
+    simulate_upgrade::<OldTill, Till<true>>(0..20, old, new, |_| true).expect("it is healthy");
     let found = simulate_upgrade::<OldTill, Till<false>>(0..20, old, new, |_| true)
         .expect_err("it is found");
-    assert!(found.report.contains("discount: 1 } of version 1 has another effect"), "{found}");
+    let expected =
+        "discount: 1 } (written by version 1, whose `version` gives 0) has another effect";
+    assert!(found.report.contains(expected), "{found}");
 }
 
 #[test]
@@ -212,7 +214,46 @@ fn a_renamed_field_is_found_and_a_migration_passes() {
         .expect_err("old members lack it");
     assert!(found.report.contains("version 0 refuses a snapshot of version 1"), "{found}");
     let is_moved = |contact: &Migrated| contact.mail.is_none() && contact.migrations == 1;
-    simulate_upgrade::<Contact, Migrated>(0..20, mail, mail, is_moved).expect("it is sound");
+    simulate_upgrade::<Contact, Migrated>(0..20, mail, mail, is_moved).expect("it is healthy");
     simulate_upgrade::<Contact, Migrated>(0..20, mail, mail, |it| it.addresses.len() < 9)
         .expect_err("it grows");
+}
+
+/// Counts the tries of many jobs, and gives each up after `LIMIT` of them. The new version changes that for old tries.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Tries<const LIMIT: u32> {
+    padding: String,
+    tries: std::collections::BTreeMap<u8, u32>,
+}
+
+impl<const LIMIT: u32> Service for Tries<LIMIT> {
+    type Command = u8;
+    type Output = ();
+    const VERSION: u32 = 9 - LIMIT;
+    fn apply(&mut self, job: u8) {
+        self.padding = "-".repeat(700);
+        let tries = self.tries.entry(job).or_default();
+        *tries = LIMIT.min(*tries + 1);
+    }
+}
+
+#[test]
+fn each_seed_finds_a_rule_that_only_a_long_history_meets_and_shows_the_difference() {
+    let job = |rng: &mut Rng| rng.u8(..100);
+    for seed in 0..3 {
+        let found = oarlock_service::simulate_upgrade::<Tries<5>, Tries<3>>(
+            seed..seed + 1,
+            job,
+            job,
+            |_| true,
+        );
+        let report = found.expect_err("the limit has changed").report;
+        assert!(
+            report.contains("(written by version 4, whose `version` gives 4) has another effect"),
+            "{report}"
+        );
+
+        let states: Vec<_> = report.lines().skip(1).map(|line| &line[9..]).collect();
+        assert!(matches!(states[..], [one, other] if one != other), "{report}");
+    }
 }

@@ -1,14 +1,16 @@
 //! Snapshots neither hold up commands, nor replace the log with what cannot be read.
 
+use std::process::Command;
 use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use oarlock_service::raftnode::Levels;
-use oarlock_service::raftnode::WaitError;
-use oarlock_service::{NodeEvent, Service};
+use oarlock_service::raftnode::error::WaitError;
+use oarlock_service::{Node, NodeEvent, Service};
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::support::{BOUND, Sites, Tally, event, fails, started, total, until};
+use crate::support::{BOUND, Sites, Tally, event, fails, started, total, wait_for};
 
 /// Encoding a [`Slow`] waits while a test holds this lock.
 static GATE: RwLock<()> = RwLock::new(());
@@ -42,7 +44,7 @@ fn commands_go_on_while_a_snapshot_is_encoded() {
     node.propose(()).wait().expect("it is applied");
     let closed = GATE.write();
     let snapshot = node.handle().snapshot_now(BOUND);
-    until("the encoding", || IS_ENCODING.load(Ordering::Relaxed).then_some(()));
+    wait_for("the encoding", || IS_ENCODING.load(Ordering::Relaxed).then_some(()));
     assert_eq!(node.propose(()).wait().ok(), Some(2));
     drop(closed);
     snapshot.wait().expect("it is written");
@@ -120,11 +122,11 @@ impl Service for Door {
 
 /// A snapshot is checked before it replaces the log (V4).
 #[test]
-fn a_state_that_a_snapshot_changes_is_reported_until_it_is_mended() {
+fn a_state_that_a_snapshot_changes_keeps_its_log_until_it_is_mended() {
     let sites = Sites::new(1);
     let node = sites.found::<Door>(1).remove(0);
     node.propose(1).wait().expect("it is applied");
-    node.handle().snapshot_now(BOUND).wait().expect("snapshots go on");
+    assert_eq!(node.handle().snapshot_now(BOUND).wait(), Err(WaitError::SnapshotFailed), "V4");
     let fault = node.handle().status().snapshot_fault.expect("V4: it is reported");
     assert!(fault.contains("the field `holder` comes back"), "{fault}");
     event(&node, |event| *event == NodeEvent::SnapshotFault { reason: fault.clone() });
@@ -136,6 +138,83 @@ fn a_state_that_a_snapshot_changes_is_reported_until_it_is_mended() {
         .read(|door| (matches!(door.holder, Holder::Wide(1000)), door.padding.len()))
         .wait();
     assert_eq!(door.ok(), Some((true, 5 << 20)));
+}
+
+/// A door whose state stays small, however long its commands are.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Gate {
+    holder: Holder,
+}
+
+impl Service for Gate {
+    type Command = String;
+    type Output = ();
+    fn apply(&mut self, _: String) {
+        self.holder = Holder::Wide(1);
+    }
+}
+
+#[test]
+fn a_changed_value_is_stored_only_by_the_call_that_accepts_it() {
+    let (sites, other) = (Sites::new(1), Sites::new(1));
+    let backup = sites.root.path().join("backup");
+    let is_kept =
+        |node: &Node<Gate>| node.read(|gate| matches!(gate.holder, Holder::Wide(1))).wait().ok();
+
+    let node = sites.found::<Gate>(1).remove(0);
+    node.propose(String::new()).wait().expect("it is applied");
+    fails(node.backup(&backup).wait(), "the field `holder`");
+    assert!(!backup.exists(), "V4");
+
+    node.backup_accepting_change(&backup).wait().expect("it is written");
+    assert_eq!(is_kept(&started(other.at(0).restore(&backup, &other.urls))), Some(false));
+    fails(node.backup(&backup).wait(), "`Node::backup_accepting_change`");
+    assert_eq!(node.handle().snapshot_now(BOUND).wait(), Err(WaitError::SnapshotFailed), "V4");
+    drop(node);
+
+    // The guide's rescue goes on without the backup.
+    fails(sites.at::<Gate>(0).backup(&backup).wait(), "copy the directory");
+    let node = started(sites.at::<Gate>(0).rescue());
+    assert_eq!(is_kept(&node), Some(true), "V4");
+
+    node.snapshot_accepting_change().wait().expect("it is written");
+    node.propose(String::new()).wait().expect("it is applied");
+    assert_eq!(
+        node.handle().snapshot_now(BOUND).wait(),
+        Err(WaitError::SnapshotFailed),
+        "V4: only once"
+    );
+}
+
+/// Runs itself again in a namespace whose temporary directory is a small file system.
+#[test]
+fn the_accepting_snapshot_frees_a_disk_that_the_log_has_filled() {
+    const INSIDE: &str = "OARLOCK_ON_SMALL_DISK";
+    if std::env::var_os(INSIDE).is_none() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mounted = |then: &str| {
+            let mut command = Command::new("unshare");
+            let script = format!("mount -t tmpfs -o size=400m small \"$TMPDIR\" && {then}");
+            command.args(["-rm", "sh", "-c", &script]).env("TMPDIR", dir.path()).env(INSIDE, "1");
+            let test = std::thread::current().name().map(str::to_owned);
+            command.arg(std::env::current_exe().expect("its path")).args(test).output()
+        };
+        let can_mount = mounted("true").is_ok_and(|output| output.status.success());
+        let Some(()) = oarlock_ports::require_that(can_mount, "a mount namespace") else { return };
+
+        let output = mounted(r#"exec "$0" --exact "$1""#).expect("it runs");
+        let printed = String::from_utf8_lossy(&output.stdout);
+        return assert!(printed.contains("1 passed"), "{printed}");
+    }
+
+    let sites = Sites::new(1);
+    let node = sites.found::<Gate>(1).remove(0);
+    let put = || node.with_timeout(Duration::from_secs(2)).propose("x".repeat(4 << 20)).wait();
+    wait_for("a full disk", || put().err().filter(|_| node.handle().status().disk_full));
+    fails(node.ready().wait(), "its disk is full");
+
+    node.snapshot_accepting_change().wait().expect("it fits");
+    wait_for("V4: room for commands", || put().ok());
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -163,7 +242,7 @@ fn a_null_in_an_option_waits_for_its_level_and_survives_snapshots_and_backups() 
     assert!(format!("{refused:?}").contains("library level 7"), "V4: {refused:?}");
     drop(node);
     let node = sites.found::<Job>(1).remove(0);
-    until("the level", || node.backup(&backup).wait().ok());
+    wait_for("the level", || node.backup(&backup).wait().ok());
     node.handle().snapshot_now(BOUND).wait().expect("a snapshot");
     drop(node);
     let restored = started(other.at::<Job>(0).restore(&backup, &other.urls));
@@ -200,4 +279,72 @@ fn what_serde_skips_is_rebuilt_after_loading() {
     node.handle().snapshot_now(BOUND).wait().expect("a snapshot");
     drop(node);
     assert_eq!(sites.found::<Indexed>(1)[0].propose(1).wait().ok(), Some(8));
+}
+
+/// Its snapshots show `is_odd`, which a start does not read, but rebuilds.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Derived {
+    number: u64,
+    #[serde(skip_deserializing)]
+    is_odd: bool,
+}
+
+impl Service for Derived {
+    type Command = u64;
+    type Output = ();
+    fn apply(&mut self, number: u64) {
+        self.number = number;
+        self.after_load();
+    }
+    fn after_load(&mut self) {
+        self.is_odd = self.number % 2 == 1;
+    }
+}
+
+#[test]
+fn a_value_that_a_load_rebuilds_has_not_changed() {
+    let sites = Sites::new(1);
+    let node = sites.found::<Derived>(1).remove(0);
+    node.propose(1).wait().expect("it is applied");
+    node.handle().snapshot_now(BOUND).wait().expect("V4: a snapshot");
+    assert_eq!(node.handle().status().snapshot_fault, None);
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Number {
+    Float(f64),
+    /// It comes back as a `Float`, which has another hash.
+    Whole(i64),
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Numbers(Vec<Number>);
+
+impl Service for Numbers {
+    type Command = i64;
+    type Output = ();
+    fn apply(&mut self, number: i64) {
+        self.0.push(Number::Whole(number));
+    }
+}
+
+#[test]
+fn a_member_starts_again_after_it_has_accepted_a_changed_value() {
+    let sites = Sites::new(1);
+    let node = started(crate::replays::setup::<Numbers>(&sites, 0).found(&sites.urls));
+    node.propose(5).wait().expect("it is applied");
+    node.snapshot_accepting_change().wait().expect("it is written");
+
+    for number in [6, 7] {
+        let before = node.handle().comparison().index;
+        node.propose(number).wait().expect("it is applied");
+        wait_for("a comparison", || (node.handle().comparison().index > before).then_some(()));
+    }
+    drop(node);
+    assert_eq!(
+        sites.found::<Numbers>(1)[0].read(|numbers| numbers.0.len()).wait().ok(),
+        Some(3),
+        "V4"
+    );
 }

@@ -1,13 +1,14 @@
-//! One start call on every machine: it restarts, joins or founds, and replaces a lost member if it is asked to.
+//! One start call on every machine: it restarts, joins or bootstraps, and replaces a lost member if it is asked to.
 
 use std::time::Duration;
 
-use oarlock_service::raftnode::bootstrap::ask_members;
+use oarlock_service::raftnode::bootstrap::ask_members_with;
 use oarlock_service::raftnode::membership::Change;
+use oarlock_service::raftnode::transport::TcpOptions;
 use oarlock_service::raftnode::{Levels, SetupError};
 use oarlock_service::{Error, Node, Setup};
 
-use crate::support::{BOUND, Sites, Tally, fails, impatient, started, total, until};
+use crate::support::{BOUND, Sites, Tally, fails, impatient, started, total, wait_for};
 
 /// Long enough for several rounds of questions, in which a start that must fail could succeed.
 pub(crate) fn brief(setup: Setup<Tally>) -> Setup<Tally> {
@@ -31,15 +32,15 @@ pub(crate) fn start_all(
 /// Also waits for the level at which members are added.
 pub(crate) fn until_voters(node: &Node<Tally>, count: usize) {
     let handle = node.handle();
-    until("all voters have run", || {
+    wait_for("all voters have run", || {
         let cluster = handle.cluster();
         let urls = [cluster.member(handle.id())?.peer_urls.clone()];
         // A founder has its name from the beginning, and only this query tells the directories. TLS would refuse it.
         let known = match urls[0][0].starts_with("https:") {
             true => None,
-            false => Some(ask_members(&urls, BOUND).pop()??),
+            false => Some(ask_members_with(&TcpOptions::new(), &urls, BOUND).pop()??),
         };
-        let is_known = |id| known.as_ref().is_none_or(|known| known.birth(id).is_some());
+        let is_known = |id| known.as_ref().is_none_or(|known| known.directory_id(id).is_some());
         let have_run = cluster.voters().filter(|voter| voter.is_started() && is_known(voter.id));
         (have_run.count() == count && handle.levels().library >= 4).then_some(())
     });
@@ -62,7 +63,7 @@ fn one_wiped(sites: &Sites, setup: impl Fn(usize) -> Setup<Tally>) -> (Vec<Node<
     (nodes, id)
 }
 
-/// The one start call founds only if every peer is a fellow founder (M15).
+/// The one start call bootstraps only if every peer is a fellow founder (M15).
 #[test]
 fn founders_wait_for_the_last_peer_and_restart_without_it() {
     let sites = Sites::new(3);
@@ -82,7 +83,7 @@ fn mistakes_in_the_list_are_named() {
     let sites = Sites::new(3);
     fails(sites.at::<Tally>(0).start(&sites.urls[1..]).wait(), "is not among the founders");
     let patient = sites.at::<Tally>(1).start(&sites.urls);
-    until("the other list is seen", || {
+    wait_for("the other list is seen", || {
         let error = impatient(sites.at::<Tally>(0)).start(&sites.urls[..2]).wait();
         format!("{:?}", error.expect_err("no fellow")).contains("another list").then_some(())
     });
@@ -91,7 +92,7 @@ fn mistakes_in_the_list_are_named() {
     assert_eq!((b.propose(1).wait().ok(), total(&others[0])), (Some(1), 1));
 }
 
-/// The one start call founds only if every peer is a fellow founder (M15).
+/// The one start call bootstraps only if every peer is a fellow founder (M15).
 #[test]
 fn a_list_that_grows_from_one_to_three_gives_one_cluster() {
     let sites = Sites::new(3);
@@ -126,7 +127,7 @@ fn a_member_that_was_tried_alone_does_not_run_beside_its_peers() {
 
 /// `found` leaves what a crash does after one founder has heard the others.
 #[test]
-fn a_founding_that_was_interrupted_is_finished() {
+fn a_bootstrap_that_was_interrupted_is_finished() {
     let sites = Sites::new(3);
     drop(started(sites.at::<Tally>(0).found(&sites.urls)));
     let nodes = start_all(&sites, 3, |site| sites.at(site));
@@ -152,16 +153,18 @@ fn a_founder_that_has_missed_everything_admits_no_wiped_member() {
     drop(others);
     sites.wipe(1);
     let sleeper = started(sites.at::<Tally>(0).start(&sites.urls));
-    until("it has its members", || (sleeper.handle().cluster().members().len() == 3).then_some(()));
+    wait_for("it has its members", || {
+        (sleeper.handle().cluster().members().len() == 3).then_some(())
+    });
     let wiped = brief(sites.at(1)).start(&sites.urls).wait();
     assert_eq!(silent_peers(wiped.expect_err("M15: it votes again")), sites.urls[2..]);
     let _c = started(sites.at::<Tally>(2).start(&sites.urls));
     assert_eq!(total(&sleeper), 1);
 }
 
-/// The one start call founds only if every peer is a fellow founder (M15).
+/// The one start call bootstraps only if every peer is a fellow founder (M15).
 #[test]
-fn a_wiped_majority_founds_nothing_beside_a_survivor() {
+fn a_wiped_majority_bootstraps_nothing_beside_a_survivor() {
     let sites = Sites::new(3);
     let replacing = |site| sites.at::<Tally>(site).replace_if_lost();
     let (mut nodes, _) = one_wiped(&sites, replacing);
@@ -178,7 +181,7 @@ fn a_wiped_majority_founds_nothing_beside_a_survivor() {
     }
 }
 
-/// The one start call founds only if every peer is a fellow founder (M15).
+/// The one start call bootstraps only if every peer is a fellow founder (M15).
 #[test]
 fn wiped_founders_are_refused_while_a_member_outside_their_list_runs() {
     for count in [1, 2] {
@@ -286,7 +289,7 @@ fn a_replacement_respects_the_limit_of_learners_and_keeps_a_learner_one() {
     let voter = nodes.pop().expect("three").handle().id();
     sites.wipe(2);
     assert_eq!(total(&nodes[0]), 0);
-    until("the limit is named", || {
+    wait_for("the limit is named", || {
         let error = brief(replacing(2)).start(&sites.urls).wait().expect_err("there is no room");
         assert!(!nodes[0].handle().cluster().is_removed(voter), "M16: nothing can be added");
         format!("{error:?}").contains("raise `max_learners`").then_some(())
@@ -298,9 +301,10 @@ fn run_and_stop(sites: &Sites, setup: impl Fn(usize) -> Setup<Tally>) -> Vec<u64
     let calls: Vec<_> = (0..sites.urls.len()).map(|site| setup(site).start(&sites.urls)).collect();
     let nodes: Vec<_> = calls.into_iter().map(started).collect();
     let ids: Vec<_> = nodes.iter().map(|node| node.handle().id()).collect();
-    until("all have published the ids of their directories", || {
-        let known = ask_members(&[vec![sites.urls[0].clone()]], BOUND).pop()??;
-        ids.iter().all(|id| known.birth(*id).is_some()).then_some(())
+    wait_for("all have published the ids of their directories", || {
+        let known =
+            ask_members_with(&TcpOptions::new(), &[vec![sites.urls[0].clone()]], BOUND).pop()??;
+        ids.iter().all(|id| known.directory_id(*id).is_some()).then_some(())
     });
     nodes[0].propose(1).wait().expect("it is applied");
     ids
@@ -313,7 +317,7 @@ fn a_replacement_before_the_level_upgrade_names_the_member_that_is_down() {
     run_and_stop(&sites, |site| replacing(site).config(|it| it.max_levels(Levels::new(1, 0))));
     sites.wipe(4);
     let _majority = [0, 1, 2].map(|site| replacing(site).start(&sites.urls)).map(started);
-    until("the silent member is named", || {
+    wait_for("the silent member is named", || {
         let error =
             brief(replacing(4)).start(&sites.urls).wait().expect_err("no upgrade is possible");
         format!("{error:?}").contains(&format!("waits for {}:", sites.urls[3])).then_some(())
@@ -337,7 +341,7 @@ fn a_member_that_is_lost_before_the_level_upgrade_is_replaced_if_the_others_can_
             [(capped(1), &replacing as &dyn Fn(_) -> _), (replacing(1), &capped)]
         {
             let _second = started(second.start(&sites.urls));
-            until("the cap is named", || {
+            wait_for("the cap is named", || {
                 let refused = brief(joiner(2)).start(&sites.urls).wait();
                 assert!(!first.handle().cluster().is_removed(old), "M16: nothing can be added");
                 format!("{:?}", refused.err()?).contains("`max_levels`").then_some(())
@@ -360,7 +364,7 @@ fn a_learner_that_is_lost_before_the_level_upgrade_is_replaced_by_hand() {
         |site| replacing(site).config(|it| it.max_levels(Levels::new(3, 0)).max_learners(1));
     let old = run_and_stop(&sites, capped)[2];
     let nodes = [0, 1, 2].map(|site| capped(site).start(&sites.urls)).map(started);
-    until("it is demoted", || {
+    wait_for("it is demoted", || {
         let _ = nodes[0].handle().demote(old).wait(); // it needs level 3, and a leader
         nodes[0].handle().cluster().member(old)?.is_learner.then_some(())
     });
@@ -369,7 +373,7 @@ fn a_learner_that_is_lost_before_the_level_upgrade_is_replaced_by_hand() {
 
     let voters = [0, 1].map(|site| replacing(site).start(&sites.urls)).map(started);
     let handle = voters[0].handle();
-    until("the steps are named", || {
+    wait_for("the steps are named", || {
         let error = brief(replacing(2)).start(&sites.urls).wait().expect_err("it is too early");
         assert!(!handle.cluster().is_removed(old), "M16: it would come back as a voter");
         format!("{error:?}").contains("remove its member, add a learner there").then_some(())
@@ -378,7 +382,7 @@ fn a_learner_that_is_lost_before_the_level_upgrade_is_replaced_by_hand() {
     voters[0].remove(&sites.urls[2]).wait().expect("it is removed");
     until_voters(&voters[0], 2);
     let learner = handle.cluster().new_member(&sites.urls[2..], 1);
-    until("it is added", || {
+    wait_for("it is added", || {
         let _ = handle.change_members(Change::AddLearner(learner.clone())).wait();
         handle.cluster().member(learner.id).map(drop)
     });

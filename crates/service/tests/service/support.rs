@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+pub(crate) use oarlock_ports::wait_for;
 use oarlock_service::{Call, Error, Node, NodeEvent, Service, Setup};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -58,7 +59,7 @@ impl Sites {
             .raftnode(|node| node.founding_delay(Duration::ZERO).join_timeout(BOUND))
     }
 
-    /// Founds a cluster of the first `count` sites, or restarts its members.
+    /// Bootstraps a cluster of the first `count` sites, or restarts its members.
     pub(crate) fn found<S: Service>(&self, count: usize) -> Vec<Node<S>> {
         let calls: Vec<_> = (0..count).map(|at| self.at(at).found(&self.urls[..count])).collect();
         calls.into_iter().map(started).collect()
@@ -91,18 +92,9 @@ pub(crate) fn total(node: &Node<Tally>) -> u64 {
 
 /// The position of the member that leads.
 pub(crate) fn leader<S: Service>(nodes: &[Node<S>]) -> usize {
-    until("a leader", || nodes.iter().position(|node| node.handle().leader() == node.handle().id()))
-}
-
-pub(crate) fn until<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + BOUND;
-    loop {
-        if let Some(found) = found() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_for("a leader", || {
+        nodes.iter().position(|node| node.handle().leader() == node.handle().id())
+    })
 }
 
 /// Waits for an event. Those that describe the present count too.
@@ -111,7 +103,7 @@ pub(crate) fn event<S: Service>(
     is_wanted: impl Fn(&NodeEvent) -> bool,
 ) -> NodeEvent {
     let mut events = node.events();
-    until("the event", || std::iter::from_fn(|| events.try_recv()).find(&is_wanted))
+    wait_for("the event", || std::iter::from_fn(|| events.try_recv()).find(&is_wanted))
 }
 
 /// Asserts that a call fails, and that `main` would print `text` for it.

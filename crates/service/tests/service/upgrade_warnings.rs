@@ -26,6 +26,7 @@ where
     type Command = C;
     type Output = ();
     const VERSION: u32 = V;
+    const UNCHECKED_UPGRADE: u32 = 71;
     fn apply(&mut self, _: C) {
         self.0 += 1;
     }

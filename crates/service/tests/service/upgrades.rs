@@ -7,7 +7,7 @@ use oarlock_service::raftnode::{Levels, NodeEnd};
 use oarlock_service::{Entry, Error, Node, Service};
 use serde::{Deserialize, Serialize};
 
-use crate::support::{BOUND, Sites, fails, started, until};
+use crate::support::{BOUND, Sites, fails, started, wait_for};
 
 /// The entry of a migration: format 2, the version that it needs, and the version of its writer.
 const MIGRATION_TO_VERSION_1: &[u8] = b"\x02\x01\0\0\0\x01\0\0\0";
@@ -83,6 +83,7 @@ impl Service for Cleaned {
     type Command = String;
     type Output = ();
     const VERSION: u32 = 2;
+    const UNCHECKED_UPGRADE: u32 = 2;
     fn apply(&mut self, mail: String) {
         self.addresses.push(mail);
     }
@@ -136,7 +137,7 @@ fn a_version_that_would_drop_a_field_does_not_start_and_the_old_one_does() {
     assert!(matches!(refused, Err(Error::Upgrade { .. })), "V8: {refused:?}");
     let refused = fails(refused, "would drop the field `mail`").to_string();
     assert!(
-        ["alias", "REMOVED_FIELDS", "MIGRATIONS"].iter().all(|it| refused.contains(it)),
+        ["serde(rename)", "REMOVED_FIELDS", "MIGRATIONS"].iter().all(|it| refused.contains(it)),
         "{refused}"
     );
     let old = alone::<Contact>(&sites).expect("the way back is open");
@@ -209,7 +210,7 @@ fn a_field_of_a_command_in_the_log_is_checked_before_the_member_runs() {
 fn a_declared_removal_passes_and_a_version_that_was_reached_is_never_refused() {
     let sites = with_mail(1);
     let node = alone::<Removed>(&sites).expect("it is declared");
-    until("the rise", || (node.handle().levels().machine == 1).then_some(()));
+    wait_for("the rise", || (node.handle().levels().machine == 1).then_some(()));
     drop(node);
     assert_eq!(
         state(&alone::<Renamed>(&sites).expect("the snapshot still has the field")).email,
@@ -253,7 +254,7 @@ fn a_migration_runs_once_on_each_member_and_before_the_commands_of_its_version()
         Migrated { mail: None, addresses: vec!["during".into(), "new".into()], migrations: 1 };
     for node in &nodes {
         assert_eq!(state(node), expected, "V9");
-        until("a snapshot", || (node.handle().status().snapshot_index > 0).then_some(()));
+        wait_for("a snapshot", || (node.handle().status().snapshot_index > 0).then_some(()));
     }
 
     // As a second leader may propose it.
@@ -274,7 +275,7 @@ fn a_migration_waits_for_the_library_level_and_holds_back_its_commands() {
     let sites = with_mail(1);
     let setup = sites.at::<Migrated>(0).config(|it| it.max_levels(Levels::new(5, 1)));
     let node = started(setup.found(&sites.urls));
-    until("the rise", || (node.handle().levels().machine == 1).then_some(()));
+    wait_for("the rise", || (node.handle().levels().machine == 1).then_some(()));
     let held = node.with_timeout(Duration::from_millis(300)).propose("new".into()).wait();
     assert!(matches!(held, Err(Error::Version { .. })), "V9: {held:?}");
     fails(held, "without migrations");
@@ -405,7 +406,7 @@ fn a_field_that_is_renamed_without_a_version_is_missed_also_after_an_upgrade() {
     drop(held);
     let node = alone::<Kept>(&sites).expect("nothing has changed");
     let has_snapshot = || node.handle().status().snapshot_index > before;
-    until("a snapshot of this version (V2)", || has_snapshot().then_some(()));
+    wait_for("a snapshot of this version (V2)", || has_snapshot().then_some(()));
     drop(node);
     fails(alone::<Renamed>(&sites), "decoding skips the field `mail`");
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use assert_matches::assert_matches;
 use oarlock_service::Error;
-use oarlock_service::raftnode::WaitError;
+use oarlock_service::raftnode::error::WaitError;
 
-use crate::support::{BOUND, Sites, Tally, leader, total, until};
+use crate::support::{BOUND, Sites, Tally, leader, total, wait_for};
 use crate::versions::{New, NewCommand};
 
 #[test]
@@ -61,13 +61,13 @@ fn a_former_leader_is_fenced_also_when_it_leads_again() {
     assert_eq!(old.propose(1).wait().ok(), Some(1));
     let (lost, waiting) = (old.until_lost(), old.wait_for(|_| None::<()>));
 
-    until("a handover", || first.handle().transfer_leader(other.handle().id()).wait().ok());
+    wait_for("a handover", || first.handle().transfer_leader(other.handle().id()).wait().ok());
     let next = next.wait().expect("it leads");
     lost.wait().expect("it notices");
     assert_matches!(waiting.wait(), Err(Error::LeadershipLost { term }) if term == old.term);
     assert_eq!((next.term > old.term, next.read_stale(|it| it.total).ok()), (true, Some(1)));
 
-    until("a handover", || other.handle().transfer_leader(first.handle().id()).wait().ok());
+    wait_for("a handover", || other.handle().transfer_leader(first.handle().id()).wait().ok());
     let again = first.leadership().wait().expect("it leads");
     let fenced = old.with_timeout(BOUND).propose(2).wait();
     assert!(
@@ -88,4 +88,20 @@ fn the_first_leader_s_command_waits_for_its_version() {
     for _ in 0..2 {
         leader.until_lost().wait().expect("it has ended");
     }
+}
+
+#[test]
+fn a_member_is_ready_only_while_it_votes_and_reaches_a_majority() {
+    let sites = Sites::new(2);
+    let mut nodes = sites.found::<Tally>(2);
+    wait_for("readiness", || nodes.iter().all(|node| node.ready().wait().is_ok()).then_some(()));
+
+    let follower = nodes.remove(1 - leader(&nodes));
+    nodes[0].handle().demote(follower.handle().id()).wait().expect("it becomes a learner");
+    wait_for("a learner", || {
+        matches!(follower.ready().wait(), Err(Error::NotReady { .. })).then_some(())
+    });
+
+    drop(nodes);
+    assert!(matches!(follower.ready().wait(), Err(Error::Read(_))));
 }

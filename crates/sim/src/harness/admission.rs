@@ -8,14 +8,11 @@ use oarlock_core::driver::Acknowledged;
 use oarlock_core::driver::handshake::{self, KnownPeer, LocalNode};
 use oarlock_core::driver::peer_discovery::PeerDiscovery;
 use oarlock_transport::{Identity, PeerInfo, Refusal};
-use oarlock_wire::levels::Gate;
-use oarlock_wire::{Hello, LogSummary};
+use oarlock_wire::levels::LevelGate;
 
 pub struct Admission {
-    /// Preview 1 knows neither levels, nor reverse connections, nor what peers remember of each other.
-    pub is_first_release: bool,
     pub identity: Identity,
-    pub birth: u64,
+    pub directory_id: u64,
     /// Drawn at each start, as in a hello.
     start: u64,
     /// What peers have acknowledged, and in which term, as of the last tick: the driver publishes it once a tick.
@@ -29,11 +26,10 @@ pub struct Admission {
 }
 
 impl Admission {
-    pub fn new(recovered: &Recovered, is_first_release: bool) -> Self {
+    pub fn new(recovered: &Recovered) -> Self {
         Self {
-            is_first_release,
             identity: recovered.identity(),
-            birth: recovered.birth,
+            directory_id: recovered.directory_id,
             start: fastrand::u64(1..),
             matched: BTreeMap::new(),
             matched_term: 0,
@@ -51,18 +47,18 @@ impl Admission {
 
     /// The last index that this member has to tell `peer` that it acknowledged.
     pub fn remembered(&self, core: &Core, peer: u64) -> u64 {
-        if self.is_first_release || self.matched_term != core.vitals().term {
+        if self.matched_term != core.vitals().term {
             return 0;
         }
         self.matched.get(&peer).copied().unwrap_or(0)
     }
 
     /// This member's side of a handshake with `peer`.
-    pub fn introduce(&self, core: &Core, gate: &Gate, peer: u64) -> Result<PeerInfo, String> {
+    pub fn introduce(&self, core: &Core, gate: &LevelGate, peer: u64) -> PeerInfo {
         let Identity { id, cluster, incarnation, ref urls, .. } = self.identity;
         let own = LocalNode {
             id,
-            birth: self.birth,
+            directory_id: self.directory_id,
             start_nonce: self.start,
             vitals: core.vitals(),
             history: core.history(),
@@ -71,51 +67,41 @@ impl Admission {
             cluster: core.cluster(),
             matched: &self.matched,
             matched_term: self.matched_term,
-            births: &core.known_births(),
+            directory_ids: &core.known_directory_ids(),
         };
-        let mut hello = own.hello(peer, gate.own());
-        if self.is_first_release {
-            hello = Hello::decode(hello).map_err(|error| error.to_string())?.encode();
-        }
 
         let mut info = PeerInfo::new(id, cluster);
         info.incarnation = incarnation;
         info.urls = urls.clone();
-        info.hello = hello;
-        Ok(info)
+        info.hello = own.hello(peer, gate.own());
+        info
     }
 
-    /// Admits or refuses a peer, as the driver does when its transport asks. `is_connected` says whether this
-    /// member is connected to it.
+    /// Admits or refuses a peer, as the driver does when its transport asks.
     pub fn admit(
         &mut self,
         core: &mut Core,
-        gate: &mut Gate,
+        gate: &mut LevelGate,
         peer: &PeerInfo,
-        is_connected: bool,
     ) -> Result<(), Refusal> {
         let known = KnownPeer {
             is_removed: core.gone().contains(&peer.id),
             history: core.history(),
-            birth: core.known_births().get(&peer.id).copied(),
+            directory_id: core.known_directory_ids().get(&peer.id).copied(),
             acknowledged: self.matched.get(&peer.id).map(|index| Acknowledged {
                 term: self.matched_term,
                 index: *index,
                 commit: core.vitals().commit,
             }),
         };
-        let (hello, extension) =
-            handshake::check_hello(&peer.hello, known, |extension| match extension.start_nonce {
-                0 => is_connected,
-                start => self.admitted.get(&peer.id) == Some(&start),
-            })?;
+        let hello = handshake::check_hello(&peer.hello, known, |hello| {
+            self.admitted.get(&peer.id) == Some(&hello.start_nonce)
+        })?;
 
         let is_member = core.cluster().member(peer.id).is_some();
-        handshake::check_levels(peer, is_member, gate)?;
-        if !self.is_first_release {
-            core.handle_hello(peer.id, hello.term, &extension, LogSummary::of(&peer.hello));
-        }
-        self.admitted.insert(peer.id, extension.start_nonce);
+        handshake::check_levels(peer, hello.levels(), is_member, gate)?;
+        core.handle_hello(peer.id, &hello);
+        self.admitted.insert(peer.id, hello.start_nonce);
         Ok(())
     }
 }

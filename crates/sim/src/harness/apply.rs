@@ -32,7 +32,7 @@ impl<P: Process> Node<P> {
     }
 
     /// Whether the machine's own data contains entries that the node has not reached yet.
-    pub fn is_data_ahead(&self) -> bool {
+    pub(crate) fn is_data_ahead(&self) -> bool {
         self.applier().state_applied() > self.applier().index()
     }
 

@@ -72,15 +72,15 @@ impl<P: Process> Default for Cluster<P> {
 
 impl<P: Process> Cluster<P> {
     /// Tells the witness the entries with which the founders begin.
-    pub fn found(&mut self, founders: &membership::Cluster) {
+    pub fn bootstrap(&mut self, founders: &membership::Cluster) {
         let mut entries: Vec<_> =
-            founders.founding_entries().iter().map(convert::planned_entry).collect();
+            founders.bootstrap_entries().iter().map(convert::planned_entry).collect();
         if founders.levels() != Levels::ZERO {
             let index = entries.len() as u64 + 1;
             let data = Payload::Levels(founders.levels()).encode();
             entries.push(convert::entry(index, 1, EntryType::EntryNormal, data));
         }
-        self.witness.found(membership::Cluster::new(founders.id()), entries);
+        self.witness.bootstrap(membership::Cluster::new(founders.id()), entries);
     }
 
     /// The first half of a start: checks what the last process has left in the log, and boots.
@@ -95,7 +95,7 @@ impl<P: Process> Cluster<P> {
         member.node = None;
 
         // A rescue that was cut short may have replaced the end of the log already.
-        let is_rescue = matches!(how, Boot::Standalone(_) | Boot::StandaloneWithData { .. });
+        let is_rescue = matches!(how, Boot::Standalone(_));
         let is_explained = member.model.explains(store)?;
         let is_excused = member.model.is_half_booted && is_rescue;
         if !is_explained && !is_excused {
@@ -201,7 +201,7 @@ impl<P: Process> Cluster<P> {
     pub fn is_stranded(&self) -> bool {
         let mut remaining = self
             .nodes()
-            .filter(|node| node.core.is_driven() && !self.witness.was_removed(node.id))
+            .filter(|node| node.core.is_participating() && !self.witness.was_removed(node.id))
             .peekable();
         if remaining.peek().is_none() {
             return false;
@@ -226,13 +226,13 @@ impl<P: Process> Cluster<P> {
         member
             .node
             .as_ref()
-            .is_none_or(|node| !node.core.is_driven() || node.core.has_unapplied_change())
+            .is_none_or(|node| !node.core.is_participating() || node.core.has_unapplied_change())
     }
 
     /// Whether at least half of the `voters` are removed, and have stopped.
     fn lacks_majority(&self, voters: &BTreeSet<u64>) -> bool {
         let available = voters.iter().filter(|&&id| {
-            let is_active = self.node(id).is_some_and(|node| node.core.is_driven());
+            let is_active = self.node(id).is_some_and(|node| node.core.is_participating());
             is_active || !self.witness.was_removed(id)
         });
         !voters.is_empty() && 2 * available.count() <= voters.len()

@@ -172,7 +172,7 @@ impl<P: Process> Node<P> {
         call(&mut self.compactor, &mut self.core, sent)?;
 
         let compacted = self.core.log_bounds().0 - 1;
-        let superseded = self.core.superseded(None);
+        let superseded = self.core.compaction_index(None);
         let fits = |index| self.fits_restore_budget(index);
         self.recipients.check_compaction(&self.core, before..compacted, fits, cx.witness);
         if compacted < superseded

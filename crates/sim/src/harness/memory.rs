@@ -27,7 +27,7 @@ impl MemDisk {
             snapshots: Arc::new(self.snapshots.clone()),
             machine: Words::default(),
             process,
-            config: config.max_levels(Levels::ALL),
+            config,
             reads: Levels::ALL,
             cache_bytes,
             data_index: None,
@@ -84,6 +84,10 @@ impl StateMachine for Words {
             self.push(word);
         }
         Ok(())
+    }
+
+    fn applied_index(&self) -> u64 {
+        0
     }
 }
 

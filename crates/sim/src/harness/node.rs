@@ -14,7 +14,7 @@ use oarlock_core::{
 };
 use oarlock_logstore::{LogError, LogStore, SnapshotStore};
 use oarlock_membership::{Cluster, Levels, RescueProof};
-use oarlock_wire::{self as wire, levels::Gate};
+use oarlock_wire::{self as wire, levels::LevelGate};
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::model::LogModel;
@@ -56,7 +56,7 @@ pub struct Node<P: Process> {
     /// The log as the core sees it, durable or not.
     pub log: Shadow,
     /// The levels that peers have announced, and those that the log needs.
-    pub gate: Gate,
+    pub gate: LevelGate,
     pub held: Held,
     /// Not appended yet.
     pub writes: VecDeque<Write>,
@@ -165,11 +165,11 @@ impl<P: Process> Node<P> {
 
     /// Whether the node leads, and is neither removed nor in quarantine.
     pub fn leads(&self) -> bool {
-        self.core.is_driven() && self.core.vitals().role == Role::Leader
+        self.core.is_participating() && self.core.vitals().role == Role::Leader
     }
 
     pub fn is_in_quarantine(&self) -> bool {
-        !self.core.is_driven() && !self.core.is_removed()
+        !self.core.is_participating() && !self.core.is_removed()
     }
 
     pub(super) fn on_event(&mut self, event: Event, cx: &mut Context<'_, P>) -> Result<(), Error> {
@@ -183,7 +183,7 @@ impl<P: Process> Node<P> {
             Event::Refused { id, error } if error.is_definite() => {
                 cx.witness.refused_for_good(self.id, *id);
             }
-            Event::SnapshotWanted(wish) => self.snapshot_wanted(wish.to, cx),
+            Event::SnapshotWanted(wanted) => self.snapshot_wanted(wanted.to, cx),
             Event::PromisesKept { longest } => forget_promises(&mut self.store, *longest)?,
             Event::Quarantined(Quarantine { verdict: Some(verdict), .. }) => {
                 record_verdict(&mut self.store, *verdict)?;
@@ -250,19 +250,19 @@ impl<P: Process> Node<P> {
     /// Notes the levels that `message` needs in its packet, and gives the packet to the front end.
     fn transmit(&mut self, message: &Message, mut sent: Transmission, cx: &mut Context<'_, P>) {
         if let Some(index) = sent.snapshot_index() {
-            sent.levels = self.gate.rises().up_to(index);
+            sent.levels = self.gate.level_upgrades().up_to(index);
             self.recipients.sending_began(sent.to, index);
         } else if message.get_msg_type() == MessageType::MsgAppend
             && let Some(last) = message.entries.last()
         {
-            sent.levels = self.gate.rises().up_to(last.index);
+            sent.levels = self.gate.level_upgrades().up_to(last.index);
         }
         P::notify(self, cx, Activity::Sent(sent));
     }
 
     /// A removed leader repeats its commit index with each tick.
-    pub fn send_last_words(&mut self, cx: &mut Context<'_, P>) {
-        self.send(self.core.last_words(), false, cx);
+    pub fn send_final_heartbeats(&mut self, cx: &mut Context<'_, P>) {
+        self.send(self.core.final_heartbeats(), false, cx);
     }
 
     /// Gives a packet to the core. The inner error is the core's refusal, which is a normal part of the protocol.
@@ -303,8 +303,8 @@ impl<P: Process> Node<P> {
 
     /// Updates the gate if the levels of the log or of its applied part have changed.
     pub(super) fn publish_levels(&mut self) {
-        if self.gate.rises() != self.core.rises() {
-            self.gate.follow(self.core.rises());
+        if self.gate.level_upgrades() != self.core.level_upgrades() {
+            self.gate.follow(self.core.level_upgrades());
         }
     }
 
@@ -327,7 +327,7 @@ impl<P: Process> Node<P> {
     /// The node's answer to the query for the members.
     pub fn reported_members(&self) -> Cluster {
         Cluster::clone(self.core.cluster())
-            .with_births(self.core.known_births())
+            .with_directory_ids(self.core.known_directory_ids())
             .with_history(self.core.history().settled())
             .with_rescue_proof(self.rescue_proof.clone())
     }

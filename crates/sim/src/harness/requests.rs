@@ -40,7 +40,7 @@ impl<P: Process> Node<P> {
         let needed =
             self.applier().needed_incarnation(ProposalId { origin, incarnation, sequence });
         if let Some(needed) = needed
-            && self.core.is_driven()
+            && self.core.is_participating()
         {
             raise_incarnation(&mut self.store, needed)?;
             self.incarnation = needed;

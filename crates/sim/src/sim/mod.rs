@@ -16,6 +16,7 @@
 //! #         self.0 = io::read_to_string(from)?.parse()?;
 //! #         Ok(())
 //! #     }
+//! #     fn applied_index(&self) -> u64 { 0 }
 //! # }
 //! # impl SnapshotView for View {
 //! #     fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> { write!(to, "{}", self.0) }
@@ -57,6 +58,7 @@
 //! #         self.0 = io::read_to_string(from)?.parse()?;
 //! #         Ok(())
 //! #     }
+//! #     fn applied_index(&self) -> u64 { 0 }
 //! # }
 //! # impl SnapshotView for View {
 //! #     fn write_to(&mut self, to: &mut dyn io::Write) -> io::Result<()> { write!(to, "{}", self.0) }

@@ -49,8 +49,8 @@ impl fmt::Debug for Seen<'_> {
 
 /// Records the history of a cluster, and collects violations of its invariants.
 ///
-/// Call [`found`](Self::found) first. Report what each member does, [`observe`](Self::observe) the member after each of
-/// its steps, and then call [`take_violations`](Self::take_violations).
+/// Call [`bootstrap`](Self::bootstrap) first. Report what each member does, [`observe`](Self::observe) the member after
+/// each of its steps, and then call [`take_violations`](Self::take_violations).
 #[derive(Clone, Debug, Default)]
 pub struct Witness {
     /// The leader of each term.
@@ -187,7 +187,7 @@ impl Witness {
     }
 
     /// A cluster begins, with what its founders have committed.
-    pub fn found(&mut self, cluster: Cluster, founding: Vec<Entry>) {
+    pub fn bootstrap(&mut self, cluster: Cluster, founding: Vec<Entry>) {
         self.fold = vec![(0, cluster, Configuration::default())];
         for entry in founding {
             self.commit(entry, 1);
@@ -195,7 +195,7 @@ impl Witness {
     }
 
     /// A cluster of these voters begins with a backup, which stands for its first entry.
-    pub fn found_from_backup(&mut self, cluster: &Cluster) {
+    pub fn bootstrap_from_backup(&mut self, cluster: &Cluster) {
         let voters = cluster.voters().map(|voter| voter.id).collect();
         let conf_state =
             convert::conf_state_to_record(&ConfState { voters, ..ConfState::default() });
@@ -409,12 +409,6 @@ impl Witness {
     }
 
     /// A node has applied an entry: it was committed, it is on the node's own disk, and all nodes agree on it.
-    pub fn applied_entry(&mut self, id: u64, entry: &Entry, digest: u64, store: &MemStore) {
-        self.may_apply(id, entry, store);
-        self.state(id, entry.index, digest);
-    }
-
-    /// As [`applied_entry`](Self::applied_entry), without a comparison of states.
     pub(super) fn may_apply(&mut self, id: u64, entry: &Entry, store: &MemStore) {
         let Entry { term, index, .. } = *entry;
         let committed = self.ledger.get(index as usize - 1).is_some_and(|committed| {
@@ -482,7 +476,7 @@ impl Witness {
     }
 
     /// A proposal had an effect: it may not be refused for good.
-    pub fn took_effect(&mut self, id: u64, proposal: ProposalId) {
+    pub(crate) fn took_effect(&mut self, id: u64, proposal: ProposalId) {
         let end = *self.ends.entry(proposal).or_insert(End::TookEffect);
         self.expect(end == End::TookEffect, || {
             format!("{id}: {proposal:?} takes effect after a definite refusal (O29)")
@@ -491,12 +485,13 @@ impl Witness {
 
     /// Whether a proposal had an effect at any node.
     #[must_use]
-    pub fn has_taken_effect(&self, proposal: ProposalId) -> bool {
+    #[cfg(feature = "wal")]
+    pub(crate) fn has_taken_effect(&self, proposal: ProposalId) -> bool {
         self.ends.get(&proposal) == Some(&End::TookEffect)
     }
 
     /// A proposer was told that its proposal will never take effect: it may not.
-    pub fn refused_for_good(&mut self, id: u64, proposal: ProposalId) {
+    pub(crate) fn refused_for_good(&mut self, id: u64, proposal: ProposalId) {
         let end = *self.ends.entry(proposal).or_insert(End::RefusedForGood);
         self.expect(end == End::RefusedForGood, || {
             format!("{id}: {proposal:?} took effect and is refused (O29)")

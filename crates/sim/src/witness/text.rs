@@ -52,7 +52,7 @@ fn content(entry: &Entry) -> String {
         },
         Ok(Payload::Levels(to)) => format!("levels {to}"),
         Ok(Payload::Comparison { step: ComparisonStep::Begin, .. }) => "compare".into(),
-        Ok(Payload::Comparison { id, step: ComparisonStep::Answer { index, fingerprint } }) => {
+        Ok(Payload::Comparison { id, step: ComparisonStep::Answer { index, fingerprint, .. } }) => {
             format!("at {index} {} has {fingerprint:x}", id.origin)
         }
         Ok(other) => format!("{other:?}"),

@@ -71,6 +71,10 @@ impl StateMachine for Registers {
         }
         Ok(())
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 impl SnapshotView for View {
@@ -104,11 +108,13 @@ fn nothing_is_lost_whatever_fails() {
         case.seed = seed;
         simulation(case)
     };
+
     if number("OARLOCK_TRACE", 0) > 0 {
         for line in simulation(seeds.start).run_in_words().0.iter() {
             println!("{line}");
         }
     }
+
     let keep_going = number("OARLOCK_KEEP_GOING", 0) > 0;
     let search = Search { seeds, keep_going, ..Search::default() };
     let summary = search.run(simulation, |failure| {
@@ -341,18 +347,18 @@ fn what_a_leader_decides_counts_in_its_term_or_never() {
 /// too old.
 #[test]
 fn levels_rise_while_members_run_different_versions() {
-    let (mut upgrades, mut rises, mut too_old) = (0, 0, 0);
+    let (mut upgrades, mut level_upgrades, mut too_old) = (0, 0, 0);
     let seeds = 30; // the number of rises varies too much among fewer
     for seed in 0..seeds {
         let simulation = simulation(seed).members(3).faults([Fault::Levels, Fault::Members]);
         let outcome = simulation.run().unwrap_or_else(|failure| panic!("{failure}"));
         upgrades += outcome.upgrades;
-        rises += outcome.rises;
+        level_upgrades += outcome.level_upgrades;
         too_old += outcome.too_old;
     }
     assert!(
-        upgrades > seeds && rises > seeds && too_old > seeds / 3,
-        "{upgrades} upgrades, {rises} rises, {too_old} programs too old"
+        upgrades > seeds && level_upgrades > seeds && too_old > seeds / 3,
+        "{upgrades} upgrades, {level_upgrades} rises, {too_old} programs too old"
     );
 }
 
@@ -385,7 +391,7 @@ fn members_whose_disks_lose_something_are_replaced() {
     }
 }
 
-/// Some of these clusters are founded above level 0, and have to admit the members that are added.
+/// Some of these clusters are bootstrapped above level 0, and have to admit the members that are added.
 #[test]
 fn members_without_levels_of_their_own_are_replaced() {
     let plain = || Registers { has_no_levels: true, ..Registers::default() };

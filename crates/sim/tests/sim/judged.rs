@@ -65,6 +65,10 @@ impl StateMachine for Wrong {
         (self.map.values, self.before.values) = serde_json::from_reader(from)?;
         Ok(())
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 impl SnapshotView for Wrong {

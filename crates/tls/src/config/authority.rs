@@ -67,13 +67,6 @@ impl Request {
         self
     }
 
-    /// Restricts the certificate to dialling (`clientAuth`).
-    #[must_use]
-    pub fn only_dials(mut self) -> Self {
-        self.purposes = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        self
-    }
-
     /// Issues the certificate without a CA.
     ///
     /// # Errors

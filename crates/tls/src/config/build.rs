@@ -1,7 +1,7 @@
 //! From the contents of the files to rustls's configurations.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
@@ -16,7 +16,7 @@ use super::options::{TlsOptions, TlsVersion, Trust};
 use super::own::OwnCertificates;
 use super::rules::{AcceptAnyServer, AllowList, Verifier};
 use super::trust::TrustStore;
-use super::{HandshakeFault, TlsError, suites};
+use super::{HandshakeFault, TlsError, Validity, suites};
 
 /// The configurations for new connections.
 #[derive(Clone, Debug)]
@@ -24,6 +24,8 @@ pub(super) struct TlsConfigs {
     pub(super) acceptor: Arc<ServerConfig>,
     pub(super) dialler: Option<Arc<ClientConfig>>,
     pub(super) own: OwnCertificates,
+    /// Computed when they are first asked for.
+    pub(super) validities: OnceLock<Vec<Validity>>,
 }
 
 /// A certificate with its intermediate ones, its key, and the files that they come from.
@@ -92,7 +94,7 @@ pub(super) fn load(options: &TlsOptions, contents: &Contents) -> Result<TlsConfi
         Some(verifier) => Some(dialler(options, &provider, dialling, verifier)?),
         None => None,
     };
-    Ok(TlsConfigs { acceptor, dialler, own })
+    Ok(TlsConfigs { acceptor, dialler, own, validities: OnceLock::new() })
 }
 
 fn identity<'a>(

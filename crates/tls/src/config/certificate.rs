@@ -34,8 +34,7 @@ impl Certificate {
     }
 
     /// The certificate as DER.
-    #[must_use]
-    pub fn as_der(&self) -> &[u8] {
+    pub(super) fn as_der(&self) -> &[u8] {
         &self.0
     }
 
@@ -106,7 +105,7 @@ impl Certificate {
         Some(self.parse()?.tbs_certificate().validity().not_after.to_string())
     }
 
-    fn parse(&self) -> Option<x509_cert::Certificate> {
+    pub(super) fn parse(&self) -> Option<x509_cert::Certificate> {
         x509_cert::Certificate::from_der(&self.0).ok()
     }
 }

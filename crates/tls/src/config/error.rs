@@ -1,7 +1,5 @@
 //! Why certificates cannot be used.
 
-use std::error::Error;
-use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
@@ -63,19 +61,7 @@ pub enum TlsError {
     },
 }
 
-/// Shows the message and its causes.
-impl fmt::Debug for TlsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = self.to_string();
-        for cause in std::iter::successors(self.source(), |&cause| cause.source()) {
-            let cause = cause.to_string();
-            if !text.contains(&cause) {
-                text = format!("{text}: {cause}");
-            }
-        }
-        f.write_str(&text)
-    }
-}
+crate::debug_as_message!(TlsError);
 
 impl TlsError {
     pub(super) fn options(reason: impl Into<String>) -> Self {

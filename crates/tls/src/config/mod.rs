@@ -15,11 +15,17 @@ pub use certificate::Certificate;
 mod reload;
 pub use reload::Tls;
 
+mod recheck;
+pub use recheck::RevocationCheck;
+
 mod anonymous;
 pub use anonymous::anonymous_dialler;
 
 mod own;
 pub use own::Role;
+
+mod validity;
+pub use validity::{Usage, Validity};
 
 mod algorithms;
 mod build;

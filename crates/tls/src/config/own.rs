@@ -6,8 +6,9 @@ use std::sync::Arc;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::constraints::Purpose;
+use super::options::Trust;
 use super::rules::Verifier;
-use super::{Certificate, HandshakeFault, TlsError};
+use super::{Certificate, HandshakeFault, TlsError, Usage, Validity};
 
 const LOG_TARGET: &str = "oarlock_transport::tls::own";
 
@@ -38,6 +39,25 @@ pub(super) struct OwnCertificates {
 impl OwnCertificates {
     pub(super) fn certificate(&self) -> Certificate {
         Certificate::new(&self.accepting.1[0])
+    }
+
+    /// The lives of this side's certificates, and of those that it trusts.
+    pub(super) fn validities(&self, trust: &Trust) -> Vec<Validity> {
+        let mut chains = vec![&self.accepting, &self.dialling];
+        chains.dedup();
+
+        let mut own = Vec::new();
+        let mut validities = Vec::new();
+        for (file, chain) in chains {
+            own.extend(chain);
+            let of = |der| Validity::of(file, &Certificate::new(der), Usage::Own);
+            validities.extend(chain.iter().filter_map(of));
+        }
+
+        if let (Some(verifier), Trust::Authorities(file)) = (&self.verifier, trust) {
+            validities.extend(verifier.trusted().validities(file, &own));
+        }
+        validities
     }
 
     /// The reasons for which this side would refuse its own certificates, each with the file.

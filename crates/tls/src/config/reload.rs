@@ -1,7 +1,7 @@
 //! Certificates in use, which are read again when their files change.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
@@ -9,7 +9,8 @@ use rustls::{ClientConfig, ServerConfig};
 
 use super::build::{self, TlsConfigs};
 use super::files::Contents;
-use super::{Role, TlsError, TlsOptions, own};
+use super::rules::Verifier;
+use super::{Role, TlsError, TlsOptions, Validity, own};
 
 const LOG_TARGET: &str = "oarlock_transport::tls::reload";
 
@@ -24,7 +25,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 ///
 /// New connections use the files as they are now: [`refresh`](Self::refresh) reads them again. If they cannot be
 /// used, for instance because only one of two has been replaced so far, the last good ones stay in use, and the log
-/// says so. Connections that exist are not affected.
+/// says so. Connections that exist are affected only by a [revocation](Self::revocation_check).
 #[derive(Clone)]
 pub struct Tls(Arc<Inner>);
 
@@ -37,8 +38,8 @@ struct Inner {
     options: TlsOptions,
     loaded: RwLock<TlsConfigs>,
     last_read: Mutex<LastRead>,
-    /// The role of the first successful `check_own`.
-    role: OnceLock<Role>,
+    /// The role of the last successful `check_own`.
+    role: Mutex<Option<Role>>,
 }
 
 /// The last time that the files were read.
@@ -64,7 +65,7 @@ impl Tls {
             fingerprint: contents.fingerprint(),
             warned_at: None,
         });
-        Ok(Self(Arc::new(Inner { options, loaded, last_read, role: OnceLock::new() })))
+        Ok(Self(Arc::new(Inner { options, loaded, last_read, role: Mutex::new(None) })))
     }
 
     /// Checks this side's certificates as it checks those of others. Call it at a start, before anything is
@@ -77,16 +78,17 @@ impl Tls {
     /// [`TlsError::Refused`], if a certificate comes from an unfit issuer, or that of a member is revoked.
     pub fn check_own(&self, role: Role) -> Result<(), TlsError> {
         let loaded = self.0.loaded.read();
-        let faults = loaded.own.faults(&role);
+        let mut faults = loaded.own.faults(&role);
         let all = self.0.options.refuses_own_faults;
         let refusal = faults.iter().find_map(|(path, fault)| own::refusal(path, fault, all));
         if let Some(error) = refusal {
             return Err(error);
         }
 
-        if self.0.role.set(role).is_ok() {
-            own::warn(&faults);
-        }
+        let earlier_role = self.0.role.lock().replace(role);
+        let known = earlier_role.map(|role| loaded.own.faults(&role)).unwrap_or_default();
+        faults.retain(|fault| !known.contains(fault));
+        own::warn(&faults);
         Ok(())
     }
 
@@ -113,6 +115,12 @@ impl Tls {
         }
     }
 
+    /// Whether [`refresh`](Self::refresh) would do nothing now. Never waits.
+    #[must_use]
+    pub fn is_fresh(&self) -> bool {
+        self.0.last_read.try_lock().is_some_and(|read| read.at.elapsed() < RELOAD_INTERVAL)
+    }
+
     /// Puts the files into use, unless their fingerprint is `in_use`. Returns their fingerprint.
     fn reload_if_changed(&self, in_use: u64) -> Result<u64, TlsError> {
         let Inner { options, loaded, role, .. } = &*self.0;
@@ -130,7 +138,8 @@ impl Tls {
             "new connections use the changed certificates; that in {} is for {certificate}, until {until}",
             options.cert.display()
         );
-        if let Some(role) = role.get() {
+        let role = role.lock().clone();
+        if let Some(role) = &role {
             own::warn(&new.own.faults(role));
         }
 
@@ -149,6 +158,17 @@ impl Tls {
     #[must_use]
     pub fn dialler(&self) -> Option<Arc<ClientConfig>> {
         self.0.loaded.read().dialler.clone()
+    }
+
+    /// The lives of the certificates in use: first this side's own, then the trusted ones.
+    #[must_use]
+    pub fn validities(&self) -> Vec<Validity> {
+        let loaded = self.0.loaded.read();
+        loaded.validities.get_or_init(|| loaded.own.validities(&self.0.options.trust)).clone()
+    }
+
+    pub(super) fn verifier(&self) -> Option<Arc<Verifier>> {
+        self.0.loaded.read().own.verifier.clone()
     }
 
     /// The options from which the certificates were loaded.

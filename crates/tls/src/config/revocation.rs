@@ -4,10 +4,12 @@
 //! others. The lists are the operator's, like the trusted CAs, and can only refuse. So a signature is not needed to
 //! believe a list: it only tells whose list it is, where the name does not.
 
-use std::collections::BTreeSet;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::OnceLock;
 
-use rustls::pki_types::SubjectPublicKeyInfoDer;
+use rustls::pki_types::{SubjectPublicKeyInfoDer, TrustAnchor};
 use x509_cert::der::asn1::{Any, AnyRef, ObjectIdentifier};
 use x509_cert::der::oid::db::rfc5280 as oid;
 use x509_cert::der::{self, Decode, Tag, Tagged};
@@ -42,8 +44,13 @@ struct List {
     der: Vec<u8>,
     issuer: CanonicalName,
     serials: BTreeSet<Vec<u8>>,
-    has_trusted_signer: bool,
+    /// The keys of the trusted CAs whose name the list has, in whole or in part.
+    namesakes: Vec<Key>,
+    /// The one of them that has signed the list. A signature takes long to verify, so it is looked for when needed.
+    signer: OnceLock<Option<Key>>,
 }
+
+type Key = SubjectPublicKeyInfoDer<'static>;
 
 /// Why a list cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -60,19 +67,35 @@ enum ListError {
 }
 
 impl Revocations {
-    /// Reads the lists, and warns of each one that none of the `trusted` keys has signed.
+    /// Reads the lists, and warns of each one that fits none of the `trusted` CAs.
     pub(super) fn load(
         path: &Path,
         bytes: &[u8],
-        trusted: &[SubjectPublicKeyInfoDer<'_>],
+        trusted: &[TrustAnchor<'_>],
     ) -> Result<Self, TlsError> {
+        let mut keys = BTreeMap::<_, Vec<_>>::new();
+        for anchor in trusted {
+            let Ok(subject) = AnyRef::new(Tag::Sequence, &anchor.subject) else { continue };
+            let name = CanonicalName::new(subject).parts;
+            keys.entry(name).or_default().push(webpki::spki_for_anchor(anchor));
+        }
+
         let mut lists = Vec::new();
         for der in revocation_lists(path, bytes)? {
-            let list = List::parse(&der, trusted).map_err(|error| TlsError::Unusable {
+            let mut list = List::parse(&der).map_err(|error| TlsError::Unusable {
                 path: path.into(),
                 reason: error.to_string(),
             })?;
-            if !list.has_trusted_signer {
+            let parts = &list.issuer.parts;
+            let fits = if let Some(keys) = keys.get(parts) {
+                list.namesakes.clone_from(keys);
+                true
+            } else {
+                let longer = keys.iter().filter(|(name, _)| name.is_superset(parts));
+                list.namesakes = longer.flat_map(|(_, keys)| keys.clone()).collect();
+                list.signer().is_some()
+            };
+            if !fits {
                 log::warn!(
                     target: LOG_TARGET,
                     "{}: the revocation list of {:?} fits no trusted CA, and counts only for a CA of this name or with \
@@ -86,6 +109,15 @@ impl Revocations {
         Ok(Self(lists))
     }
 
+    /// Whether any list has the certificate's serial number. If not, [`names`](Self::names) is false for every key.
+    pub(super) fn may_name(&self, der: &[u8]) -> bool {
+        let Ok((serial, _)) = Signed::parse(der).and_then(|signed| signed.serial_and_issuer())
+        else {
+            return true;
+        };
+        self.0.iter().any(|list| list.serials.contains(magnitude(serial)))
+    }
+
     /// Whether a list of the certificate's issuer names it. `key` is the issuer's, if it is known.
     pub(super) fn names(&self, der: &[u8], key: Option<&SubjectPublicKeyInfoDer<'_>>) -> bool {
         if self.0.is_empty() {
@@ -97,12 +129,13 @@ impl Revocations {
         };
 
         let mut naming = self.0.iter().filter(|list| list.serials.contains(magnitude(serial)));
-        naming.any(|list| list.is_of(&CanonicalName::new(issuer), key))
+        let name = LazyCell::new(|| CanonicalName::new(issuer));
+        naming.any(|list| list.is_of(&name, key))
     }
 }
 
 impl List {
-    fn parse(der: &[u8], trusted: &[SubjectPublicKeyInfoDer<'_>]) -> Result<Self, ListError> {
+    fn parse(der: &[u8]) -> Result<Self, ListError> {
         let signed = Signed::parse(der)?;
         let fields = signed.fields()?;
 
@@ -132,7 +165,8 @@ impl List {
             der: der.to_vec(),
             issuer: CanonicalName::new(*issuer),
             serials,
-            has_trusted_signer: trusted.iter().any(|key| signed.is_signed_by(key)),
+            namesakes: Vec::new(),
+            signer: OnceLock::new(),
         })
     }
 
@@ -142,6 +176,18 @@ impl List {
     }
 
     fn is_signed_by(&self, key: &SubjectPublicKeyInfoDer<'_>) -> bool {
+        match self.signer() {
+            Some(signer) => signer == key,
+            None => self.verifies_with(key),
+        }
+    }
+
+    fn signer(&self) -> Option<&Key> {
+        let find = || self.namesakes.iter().find(|key| self.verifies_with(key)).cloned();
+        self.signer.get_or_init(find).as_ref()
+    }
+
+    fn verifies_with(&self, key: &SubjectPublicKeyInfoDer<'_>) -> bool {
         Signed::parse(&self.der).is_ok_and(|list| list.is_signed_by(key))
     }
 }

@@ -47,6 +47,15 @@ impl Verifier {
         Self { hints: trusted.issuer_hints(), trusted, allowed, algorithms }
     }
 
+    pub(super) const fn trusted(&self) -> &TrustStore {
+        &self.trusted
+    }
+
+    /// See [`TrustStore::revokes`].
+    pub(super) fn revokes(&self, chain: &[CertificateDer<'_>], at: UnixTime) -> bool {
+        chain.split_first().is_some_and(|(leaf, above)| self.trusted.revokes(leaf, above, at))
+    }
+
     /// Checks all but the host that was dialled.
     pub(super) fn verify(
         &self,

@@ -6,6 +6,7 @@
 //! A path that webpki cannot check stays refused, even where etcd accepts it.
 
 use std::cell::Cell;
+use std::cmp::Reverse;
 use std::path::Path;
 
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, TrustAnchor, UnixTime};
@@ -17,12 +18,16 @@ use super::constraints::{CaConstraints, ConstraintViolation, Purpose};
 use super::files::certificates;
 use super::revocation::Revocations;
 use super::signed::Signed;
-use super::{Certificate, HandshakeFault, TlsError, fault};
+use super::{Certificate, HandshakeFault, TlsError, Usage, Validity, fault};
 
 const LOG_TARGET: &str = "oarlock_transport::tls::trust";
 
 /// How many CAs above a trusted certificate are looked up: as many as webpki allows in a path.
 const MAX_CAS_ABOVE: usize = 6;
+
+/// The most bytes of issuers' names that a client is told. TLS allows 64 KiB, and Java's clients accept 32 KiB for the
+/// whole message.
+const MAX_HINT_BYTES: usize = 31 << 10;
 
 /// The contents of the files with trusted and with revoked certificates.
 #[derive(Debug)]
@@ -80,8 +85,7 @@ impl TrustStore {
         let mut store =
             Self { anchors, entries, revocations: Revocations::default(), ignores_limits };
         if let Some((path, bytes)) = revoked {
-            let keys: Vec<_> = store.entries.iter().map(|entry| entry.key.clone()).collect();
-            store.revocations = Revocations::load(path, bytes, &keys)?;
+            store.revocations = Revocations::load(path, bytes, &store.anchors)?;
             store.mark_revoked();
         }
 
@@ -94,6 +98,11 @@ impl TrustStore {
     /// Marks the trusted certificates that a list names, and those below them. A path ends at the first trusted
     /// certificate, so no handshake would look them up.
     fn mark_revoked(&mut self) {
+        // Finding the issuers costs a signature for each certificate.
+        if !self.entries.iter().any(|entry| self.revocations.may_name(entry.certificate.as_der())) {
+            return;
+        }
+
         let issuers: Vec<_> = (0..self.entries.len()).map(|at| self.issuers_of(at)).collect();
         for (at, issuers) in issuers.iter().enumerate() {
             let key = issuers.first().map(|issuer| &self.entries[*issuer].key);
@@ -134,6 +143,40 @@ impl TrustStore {
             .collect()
     }
 
+    /// The lives of the trusted certificates, which are in the file `path`. `own` are this side's certificates.
+    pub(super) fn validities(&self, path: &Path, own: &[&CertificateDer<'_>]) -> Vec<Validity> {
+        // Each life, and which of the own certificates its CA has issued.
+        let mut trusted = Vec::new();
+        for (entry, anchor) in self.entries.iter().zip(&self.anchors) {
+            let has_issued = |der: &&CertificateDer<'_>| {
+                issuer_name(der) == Some(&anchor.subject)
+                    && Signed::parse(der).is_ok_and(|own| own.is_signed_by(&entry.key))
+            };
+            let issued: Vec<_> = own.iter().map(has_issued).collect();
+            trusted.extend(Validity::of(path, &entry.certificate, Usage::Ca).zip(Some(issued)));
+        }
+
+        // Only a life that ends later can replace another, so those come first.
+        let mut by_end = Vec::from_iter(&trusted);
+        by_end.sort_by_key(|(validity, _)| Reverse(validity.not_after));
+        let mut validities = Vec::new();
+        for (validity, issued) in &trusted {
+            // A CA that was renewed with its name and key has issued the same certificates.
+            let mut later =
+                by_end.iter().take_while(|(other, _)| other.not_after > validity.not_after);
+            let is_replaced = later.any(|(other, covers)| {
+                other.not_before >= validity.not_before
+                    && issued.iter().zip(covers).all(|(a, b)| a <= b)
+            });
+            let mut validity = validity.clone();
+            if is_replaced {
+                validity.usage = Usage::ReplacedCa;
+            }
+            validities.push(validity);
+        }
+        validities
+    }
+
     /// Whether a list names one of the CAs above `trusted` that the peer has sent. They are found by their names.
     fn is_below_revoked(&self, trusted: &Entry, sent: &[CertificateDer<'_>]) -> bool {
         let chain = std::iter::successors(Some(trusted.certificate.as_der()), |below| {
@@ -143,7 +186,7 @@ impl TrustStore {
     }
 
     /// The issuers to name to a client. Go's clients show only a certificate whose issuer is named, so that of a pinned
-    /// certificate is, too.
+    /// certificate is, too. If the names do not fit, none is named, which invites a certificate of any issuer.
     pub(super) fn issuer_hints(&self) -> Vec<DistinguishedName> {
         let pinned = self.entries.iter().filter(|entry| entry.is_pin());
         let issuers = pinned.filter_map(|entry| issuer_name(entry.certificate.as_der()));
@@ -152,7 +195,10 @@ impl TrustStore {
         let mut names: Vec<&[u8]> = subjects.chain(issuers).collect();
         names.sort_unstable();
         names.dedup();
-        names.into_iter().map(DistinguishedName::in_sequence).collect()
+
+        let hints = Vec::from_iter(names.into_iter().map(DistinguishedName::in_sequence));
+        let bytes: usize = hints.iter().map(|hint| size_of::<u16>() + hint.as_ref().len()).sum();
+        if bytes > MAX_HINT_BYTES { Vec::new() } else { hints }
     }
 
     /// Checks a certificate with the intermediate ones that came with it.
@@ -197,6 +243,24 @@ impl TrustStore {
             (Err(_), Some(fault)) => Err(fault.into_error()),
             (Err(error), None) => Err(fault::of_path(error)),
         }
+    }
+
+    /// Whether a certificate that was accepted at the time `at` is revoked now. Other faults do not count.
+    pub(super) fn revokes(
+        &self,
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        at: UnixTime,
+    ) -> bool {
+        // A listed certificate also counts if its CA has left the trusted file, so that no path is found.
+        if self.revocations.names(der, None) {
+            return true;
+        }
+
+        [Purpose::Client, Purpose::Server].into_iter().any(|purpose| {
+            let verified = self.verify(der, intermediates, purpose, at);
+            verified.is_err_and(|error| HandshakeFault::from(&error) == HandshakeFault::Revoked)
+        })
     }
 
     /// Checks a path that webpki has found valid for revocations and for the limits of its issuers.

@@ -119,6 +119,17 @@ impl Setup {
 }
 
 #[test]
+fn more_cas_can_be_trusted_than_a_handshake_can_name() {
+    let setup = Setup::new();
+    let cas = Vec::from_iter((0..400).map(|number| ca(&format!("{number:0200}"), None, plain)));
+    let judge = setup.trusting(&Vec::from_iter(&cas));
+
+    assert_eq!(setup.verdict(&judge, &[&leaf("client", cas.last(), plain)]), Ok(()));
+    let foreign = ca("foreign", None, plain);
+    assert!(setup.verdict(&judge, &[&leaf("client", Some(&foreign), plain)]).is_err());
+}
+
+#[test]
 fn a_trusted_certificate_issues_only_within_its_limits() {
     let setup = Setup::new();
     let good = ca("good", None, plain);
@@ -227,6 +238,7 @@ fn a_list_counts_however_it_spells_its_ca() {
         },
         |it| it.distinguished_name.push(DnType::LocalityName, "only in the list"),
     ];
+
     for issuer in [&root, &middle] {
         let [good, revoked] = ["good", "revoked"].map(|name| leaf(name, Some(issuer), plain));
         for spelling in spellings {
@@ -249,6 +261,7 @@ fn a_revoked_ca_issues_nothing_although_it_is_trusted() {
         [&root, &first, &second].map(|it| leaf("one", Some(it), plain));
     let list = setup.file(&root.list(&[&first], plain));
     let judge = |trusted: &[&Cert]| setup.trusting(trusted).revoked(&list).ignore_ca_limits(true);
+
     for trusted in [&[&root, &first][..], &[&first], &[&root]] {
         assert_eq!(
             setup.verdict(&judge(trusted), &[&of_first, &first]),
@@ -256,6 +269,7 @@ fn a_revoked_ca_issues_nothing_although_it_is_trusted() {
             "its CA is revoked"
         );
     }
+
     let all = judge(&[&of_second, &second, &first, &root]);
     assert_eq!(setup.verdict(&all, &[&leaf("two", Some(&second), plain)]), REVOKED);
     assert_eq!(setup.verdict(&all, &[&of_second]), REVOKED);

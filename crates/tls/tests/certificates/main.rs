@@ -331,11 +331,13 @@ fn changed_files_count_for_new_connections_and_broken_ones_do_not() {
         two.refresh();
     };
     assert_eq!(name(&two), "two");
+
     let new = Request::new(["localhost"]).common_name("renewed");
     let new = setup.authority.issue(&new).expect("issued");
     fs::write(setup.path("two.pem"), new.cert()).expect("written");
     wait_and_refresh();
     assert_eq!(name(&two), "two", "its key is not there yet");
+
     new.write(setup.path("two.pem"), setup.path("two.key")).expect("written");
     two.refresh();
     assert_eq!(name(&two), "two", "the files are read at most once a second");

@@ -498,6 +498,7 @@ mod tests {
                 &payloads,
             )
         };
+
         let read = |bytes: &[u8]| read(bytes, &mut ChecksumKey::greeting(), LIMITS);
         for len in [LIMITS.body - 1, LIMITS.body] {
             assert!(read(&sealed(len, 0)).is_ok(), "{len}");
@@ -506,6 +507,7 @@ mod tests {
             read(&sealed(LIMITS.body + 1, 0)),
             Err(FrameError::Oversize { len: 65_537, limit: 65_536 })
         );
+
         for count in [LIMITS.payloads - 1, LIMITS.payloads] {
             assert!(read(&sealed(100, count)).is_ok(), "{count}");
         }
@@ -569,6 +571,7 @@ mod tests {
                 self.0.read(buffer)
             }
         }
+
         impl BufRead for Watched<'_> {
             fn fill_buf(&mut self) -> io::Result<&[u8]> {
                 Ok(self.0)
@@ -577,10 +580,12 @@ mod tests {
                 self.0.consume(amount);
             }
         }
+
         let limits = FrameLimits { body: 16 << 20, payloads: 1 };
         let bytes = frame(&mut ChecksumKey::greeting(), Kind::Envelope, &vec![1; 16 << 20], &[]);
         let mut few = Watched(&bytes[..100_000], 0);
         let header = read_header(&mut few, limits).expect("a good header");
+
         assert_matches!(
             read_body(&mut few, &header, &mut ChecksumKey::greeting()),
             Err(FrameError::Truncated)

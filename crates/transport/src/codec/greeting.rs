@@ -106,15 +106,17 @@ pub(crate) struct Greeting {
     /// The Raft group. Only group 0 exists.
     #[prost(uint32, tag = "12")]
     pub(crate) group: u32,
-    /// Whether the sender, as a dialler, opens reverse connections on request (see [`Requests`]).
+    /// Whether the sender, as a dialler, opens reverse connections on request (see [`Requests`]). Every member sets it,
+    /// because previews 2 to 11 request them only then.
     #[prost(bool, tag = "13")]
     pub(crate) opens_reverse: bool,
     /// Whether the sender of the greeting receives snapshots that have a transfer id, and so can be resumed.
+    /// Every member sets it, but no query does.
     #[prost(bool, tag = "14")]
     pub(crate) resumes_snapshots: bool,
 }
 
-/// The head of `Alive`: requests to a dialler whose greeting has `opens_reverse`.
+/// The head of `Alive`: requests to the dialler of a message lane.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Requests {
     /// Codes of the reverse connections that the dialler should open.
@@ -139,19 +141,27 @@ const MAX_HELLO: usize = 4 << 10;
 const MAX_URLS: usize = 16;
 const MAX_REASON: usize = 512;
 
+/// The refusal of preview 1. Both sides log it, so it names neither.
+const TOO_OLD: &str = "preview 1 cannot run beside a release after commit 4602a063: upgrade the cluster through \
+    that commit, or stop all members and start them with the new release";
+
 impl Greeting {
-    /// A greeting to member `to`. A hello beyond the limit is left out and logged.
-    pub(crate) fn new(purpose: Purpose, us: &Identity, to: u64, hello: Bytes) -> Self {
-        let hello = if hello.len() > MAX_HELLO {
-            log::error!(
-                "this member's hello of {} bytes is longer than {MAX_HELLO} and is left out",
+    /// A greeting to member `to`. Fails if the hello is beyond the limit, because the peer must judge all of it (M1).
+    pub(crate) fn new(
+        purpose: Purpose,
+        us: &Identity,
+        to: u64,
+        hello: Bytes,
+    ) -> Result<Self, Refusal> {
+        if hello.len() > MAX_HELLO {
+            return Err(violation(&format!(
+                "the hello of member {:x} has {} bytes: let its `Handler::hello` return at most {MAX_HELLO}",
+                us.id,
                 hello.len()
-            );
-            Bytes::new()
-        } else {
-            hello
-        };
-        Self {
+            )));
+        }
+
+        Ok(Self {
             purpose: purpose.code(),
             cluster: us.cluster,
             from: us.id,
@@ -163,7 +173,7 @@ impl Greeting {
             opens_reverse: true,
             resumes_snapshots: true,
             ..Self::default()
-        }
+        })
     }
 
     /// A query. The sender may have no member id.
@@ -189,6 +199,11 @@ impl Greeting {
             0 => Ok(()),
             group => Err(Refusal::rejected(format!("group {group} is not served here, only 0 is"))),
         }
+    }
+
+    /// Refuses a member that cannot resume snapshots (C5).
+    pub(crate) fn check_release(&self) -> Result<(), Refusal> {
+        if self.resumes_snapshots { Ok(()) } else { Err(violation(TOO_OLD)) }
     }
 
     /// The limits of the frames that the sender reads.
@@ -349,17 +364,20 @@ mod tests {
             Purpose::Snapshot,
             Purpose::Query,
         ];
+
         for purpose in ordinary.into_iter().chain(Purpose::REVERSE) {
-            let greeting = Greeting::new(purpose, &us, 9, Bytes::from_static(b"hi"));
+            let greeting =
+                Greeting::new(purpose, &us, 9, Bytes::from_static(b"hi")).expect("short");
             let read = Greeting::read(&greeting.encode_to_vec().into()).expect("readable");
             assert_eq!(read, (purpose, greeting));
         }
         let unknown = Greeting { purpose: 77, ..Greeting::default() };
         assert!(Greeting::read(&unknown.encode_to_vec().into()).is_err());
+
         let long =
             Greeting { purpose: 1, hello: vec![0; MAX_HELLO + 1].into(), ..Greeting::default() };
         assert!(Greeting::read(&long.encode_to_vec().into()).is_err());
-        let left_out = Greeting::new(Purpose::Snapshot, &us, 9, vec![0; MAX_HELLO + 1].into());
-        assert!(left_out.hello.is_empty());
+        let too_long = Greeting::new(Purpose::Snapshot, &us, 9, vec![0; MAX_HELLO + 1].into());
+        assert!(matches!(too_long, Err(Refusal::Protocol { .. })), "{too_long:?}");
     }
 }

@@ -24,8 +24,8 @@ mod greeting;
 pub(crate) use greeting::{Greeting, Purpose, Requests};
 
 mod preface;
+pub use preface::{ForeignProtocol, PREFACE_PREFIX};
 pub(crate) use preface::{PREFACE, PREFACE_LEN, PrefaceError, check_preface};
-pub use preface::{PREFACE_PREFIX, Stranger};
 
 mod snapshot;
 pub(crate) use snapshot::{ContentDigest, SnapshotStart, decode_u64};

@@ -20,8 +20,7 @@ pub const PREFACE_PREFIX: [u8; 7] = *b"OARLOCK";
 /// A process that speaks another protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(alias = "ForeignProtocol")]
-pub enum Stranger {
+pub enum ForeignProtocol {
     /// HTTP: an etcd member, a browser, or a health check.
     Http,
     /// TLS, on a port or at a URL without it.
@@ -32,7 +31,7 @@ pub enum Stranger {
     PlainText,
 }
 
-impl Stranger {
+impl ForeignProtocol {
     /// A short name for metrics.
     #[must_use]
     pub const fn label(self) -> &'static str {
@@ -45,7 +44,7 @@ impl Stranger {
     }
 }
 
-impl fmt::Display for Stranger {
+impl fmt::Display for ForeignProtocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Http => "speaks HTTP, not Oarlock's peer protocol",
@@ -59,7 +58,7 @@ impl fmt::Display for Stranger {
 /// Why the other side's preface is not valid.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum PrefaceError {
-    Stranger(Stranger),
+    ForeignProtocol(ForeignProtocol),
     Refused(Refusal),
 }
 
@@ -77,14 +76,14 @@ pub(crate) fn check_preface(bytes: &[u8; PREFACE_LEN]) -> Result<(), PrefaceErro
         return Err(PrefaceError::Refused(refusal));
     }
 
-    let stranger = if HTTP.iter().any(|start| bytes.starts_with(start)) {
-        Stranger::Http
+    let protocol = if HTTP.iter().any(|start| bytes.starts_with(start)) {
+        ForeignProtocol::Http
     } else if bytes.starts_with(&[0x16, 0x03]) || bytes.starts_with(&[0x15, 0x03]) {
-        Stranger::Tls
+        ForeignProtocol::Tls
     } else {
-        Stranger::Garbage
+        ForeignProtocol::Garbage
     };
-    Err(PrefaceError::Stranger(stranger))
+    Err(PrefaceError::ForeignProtocol(protocol))
 }
 
 #[cfg(test)]
@@ -92,25 +91,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_are_told_apart() {
+    fn foreign_protocols_are_told_apart() {
         assert_eq!(check_preface(&PREFACE), Ok(()));
         let refused = PrefaceError::Refused(Refusal::Incompatible { ours: 1, theirs: 2 });
         assert_eq!(check_preface(b"OARLOCK\x02"), Err(refused));
 
         let tls_hello = b"\x16\x03\x01\x02\x00\x01\x00\x01";
         let tls_alert = b"\x15\x03\x03\x00\x02\x02\x28\x00";
-        for (bytes, stranger) in [
-            (b"GET /raf", Stranger::Http),
-            (b"POST /ra", Stranger::Http),
-            (b"PRI * HT", Stranger::Http),
-            (b"HTTP/1.1", Stranger::Http),
-            (tls_hello, Stranger::Tls),
-            (tls_alert, Stranger::Tls),
-            (b"SSH-2.0-", Stranger::Garbage),
-            (b"\0\0\0\0\0\0\0\0", Stranger::Garbage),
-            (b"OARLOCX\x01", Stranger::Garbage),
+        for (bytes, protocol) in [
+            (b"GET /raf", ForeignProtocol::Http),
+            (b"POST /ra", ForeignProtocol::Http),
+            (b"PRI * HT", ForeignProtocol::Http),
+            (b"HTTP/1.1", ForeignProtocol::Http),
+            (tls_hello, ForeignProtocol::Tls),
+            (tls_alert, ForeignProtocol::Tls),
+            (b"SSH-2.0-", ForeignProtocol::Garbage),
+            (b"\0\0\0\0\0\0\0\0", ForeignProtocol::Garbage),
+            (b"OARLOCX\x01", ForeignProtocol::Garbage),
         ] {
-            assert_eq!(check_preface(bytes), Err(PrefaceError::Stranger(stranger)), "{bytes:?}");
+            assert_eq!(
+                check_preface(bytes),
+                Err(PrefaceError::ForeignProtocol(protocol)),
+                "{bytes:?}"
+            );
         }
     }
 }

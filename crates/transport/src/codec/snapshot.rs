@@ -7,19 +7,18 @@ use super::FrameError;
 pub(crate) struct SnapshotStart {
     /// The declared length of the content, in bytes.
     pub(crate) len: u64,
-    /// The id by which the sender resumes the transfer. Sent only to a peer whose greeting has `resumes_snapshots`.
-    pub(crate) transfer_id: Option<u64>,
+    /// The id by which the sender resumes the transfer.
+    pub(crate) transfer_id: u64,
 }
 
 impl SnapshotStart {
     pub(crate) fn encode(self) -> Vec<u8> {
-        std::iter::once(self.len).chain(self.transfer_id).flat_map(u64::to_be_bytes).collect()
+        [self.len.to_be_bytes(), self.transfer_id.to_be_bytes()].concat()
     }
 
     pub(crate) fn decode(payload: &[u8]) -> Result<Self, FrameError> {
         let (len, id) = payload.split_at(payload.len().min(size_of::<u64>()));
-        let transfer_id = if id.is_empty() { None } else { Some(decode_u64(id)?) };
-        Ok(Self { len: decode_u64(len)?, transfer_id })
+        Ok(Self { len: decode_u64(len)?, transfer_id: decode_u64(id)? })
     }
 }
 
@@ -40,7 +39,7 @@ impl ContentDigest {
         self.len
     }
 
-    /// The head of `SnapshotEnd` in a transfer that has an id.
+    /// The head of `SnapshotEnd`.
     pub(crate) fn encode(&self) -> Vec<u8> {
         [&self.len.to_be_bytes()[..], &self.crc.clone().finalize().to_be_bytes()].concat()
     }

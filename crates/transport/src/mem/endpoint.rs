@@ -16,6 +16,7 @@ use super::Net;
 use crate::bandwidth::Bandwidth;
 use crate::completion::{InFlight, SnapshotCompletion};
 use crate::counters::{Counters, increment};
+use crate::log;
 use crate::reporter::Reporter;
 use crate::threads::Threads;
 use crate::{
@@ -130,12 +131,7 @@ impl Transport for MemTransport {
         // If no thread can be created, the closure is dropped, and dropping `outcome` reports the failure.
         let _ = endpoint.threads.spawn(name, move || {
             let result = super::snapshot::send(&sending, envelope, content);
-            sending.counters.peer(to, |peer| match &result {
-                Ok(()) => peer.snapshots_sent += 1,
-                Err(_) => peer.snapshots_failed += 1,
-            });
-            drop(permit); // before `report`, so that `done` can send the next one
-            outcome.report(result);
+            outcome.finish(result, &sending.counters, permit);
         });
     }
 
@@ -375,7 +371,7 @@ impl Endpoint {
     }
 
     /// The delivery thread: delivers envelopes that are due, and connects to peers.
-    fn deliver(self: Arc<Self>) {
+    fn deliver(self: &Arc<Self>) {
         let mut redial = Instant::now();
         while !self.threads.is_stopping() {
             if Instant::now() >= redial {

@@ -26,40 +26,6 @@ impl Default for Faults {
 }
 
 impl Faults {
-    /// A link without faults.
-    #[must_use]
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// Sets how long an envelope takes to arrive.
-    #[must_use]
-    pub const fn with_delay(mut self, delay: RangeInclusive<Duration>) -> Self {
-        self.delay = delay;
-        self
-    }
-
-    /// Sets the probability that an envelope is lost.
-    #[must_use]
-    pub const fn with_loss(mut self, probability: f64) -> Self {
-        self.loss = probability;
-        self
-    }
-
-    /// Sets the probability that an envelope arrives twice.
-    #[must_use]
-    pub const fn with_duplicate(mut self, probability: f64) -> Self {
-        self.duplicate = probability;
-        self
-    }
-
-    /// Sets the probability that later envelopes may overtake an envelope.
-    #[must_use]
-    pub const fn with_reorder(mut self, probability: f64) -> Self {
-        self.reorder = probability;
-        self
-    }
-
     pub(super) fn draw(&self, rng: &mut fastrand::Rng) -> Deliveries {
         if rng.f64() < self.loss {
             return Vec::new();

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message;
+use rustix::io::Errno;
 
 use super::Accepts;
 use super::dial::Link;
@@ -20,12 +21,14 @@ use super::net::{
 use super::reverse::Accepted;
 use super::secure;
 use super::shared::{ConnectionPermit, TransportState};
+use super::socket::adopt;
 use super::wire::{TlsFailure, Wire};
 use crate::codec::{
-    ChecksumKey, FrameError, FrameLimits, Greeting, Kind, PREFACE, PREFACE_LEN, PrefaceError,
-    Purpose, Stranger, check_preface, read_body, read_header, seal,
+    ChecksumKey, ForeignProtocol, FrameError, FrameLimits, Greeting, Kind, PREFACE, PREFACE_LEN,
+    PrefaceError, Purpose, check_preface, read_body, read_header, seal,
 };
 use crate::counters::increment;
+use crate::log;
 use crate::{Handler, Lane, PeerInfo, Refusal};
 
 /// The pause after `accept` itself failed, for instance for lack of file descriptors.
@@ -36,8 +39,9 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// The thread of a listener. Runs until the transport stops.
 pub(super) fn run(shared: &Arc<TransportState>, listener: &TcpListener, accepts: Accepts) {
     while !shared.threads.is_stopping() {
-        match listener.accept() {
+        match listener.accept().and_then(|(stream, from)| Ok((adopt(stream)?, from))) {
             Ok((stream, from)) => begin(shared, stream, from, accepts),
+            Err(_) if shared.threads.is_stopping() => {}
             Err(error) => {
                 if shared.claim_log_line("accept", 0) {
                     log::error!("cannot accept connections from peers, and tries again: {error}");
@@ -50,8 +54,8 @@ pub(super) fn run(shared: &Arc<TransportState>, listener: &TcpListener, accepts:
     }
 }
 
-/// Wakes a thread that waits in `accept`.
-pub(super) fn wake(listener: SocketAddr) {
+/// Wakes a thread that waits in `accept`. If the process has no descriptor for that, it tries again until `deadline`.
+pub(super) fn wake(listener: SocketAddr, deadline: Instant) {
     let mut address = listener;
     if address.ip().is_unspecified() {
         let loopback: std::net::IpAddr = if address.is_ipv4() {
@@ -61,8 +65,14 @@ pub(super) fn wake(listener: SocketAddr) {
         };
         address.set_ip(loopback);
     }
-    // If it fails, another process is connecting at this moment, which also wakes the thread.
-    let _ = TcpStream::connect_timeout(&address, Duration::from_millis(200));
+
+    // After any other failure, another process is connecting at this moment, which also wakes the thread.
+    while let Err(error) = TcpStream::connect_timeout(&address, Duration::from_millis(200))
+        && matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE))
+        && Instant::now() < deadline
+    {
+        std::thread::sleep(ACCEPT_PAUSE);
+    }
 }
 
 fn begin(shared: &Arc<TransportState>, stream: TcpStream, from: SocketAddr, accepts: Accepts) {
@@ -109,7 +119,7 @@ enum Incoming {
 
 /// Why a connection is refused before it is admitted.
 enum HelloError {
-    Stranger(Stranger),
+    ForeignProtocol(ForeignProtocol),
     Insecure(TlsFailure),
     Frame(FrameError),
     Refused(u64, Refusal),
@@ -173,7 +183,7 @@ fn encrypt(
     match stream.first_byte(deadline).map_err(FrameError::from)? {
         Some(TLS_HANDSHAKE) => {}
         Some(_) if accepts == Accepts::Either => return Ok(()),
-        Some(_) => return Err(HelloError::Stranger(Stranger::PlainText)),
+        Some(_) => return Err(HelloError::ForeignProtocol(ForeignProtocol::PlainText)),
         None => return Err(FrameError::Closed.into()),
     }
     let Some(side) = secure::accepting(&shared.options) else { return Ok(()) }; // checked when it was created
@@ -190,7 +200,7 @@ fn greet(
     let mut preface = [0; PREFACE_LEN];
     read_preface(&mut reader, &mut preface)?;
     check_preface(&preface).map_err(|error| match error {
-        PrefaceError::Stranger(stranger) => HelloError::Stranger(stranger),
+        PrefaceError::ForeignProtocol(protocol) => HelloError::ForeignProtocol(protocol),
         PrefaceError::Refused(refusal) => HelloError::Refused(0, refusal),
     })?;
 
@@ -216,6 +226,7 @@ fn greet(
     }
     shared.identity.check_dialler(theirs.cluster, from, theirs.to).map_err(refused)?;
     theirs.check_group().map_err(refused)?;
+    theirs.check_release().map_err(refused)?;
 
     let removals = shared.removals.load(Ordering::Acquire);
     admit(shared, handler, stream, &info).map_err(refused)?;
@@ -240,7 +251,7 @@ fn greet(
     }
 
     shared.counters.admit_peer(from);
-    let opens_reverse = theirs.opens_reverse && purpose == Purpose::Lane(Lane::Message);
+    let opens_reverse = purpose == Purpose::Lane(Lane::Message);
     guard.set_opens_reverse(opens_reverse);
     let (receive, send) = welcome(shared, handler, stream, purpose, &theirs)?;
     reader.get_mut().alive().key = send;
@@ -293,7 +304,6 @@ fn accept_reverse(
         key,
         replies: ReturnPath::new(reader.buffer().to_vec(), back),
         limits: theirs.limits(),
-        resumes_snapshots: theirs.resumes_snapshots,
         _registered: shared.sockets.register(stream),
         _permit: Some(permit),
     };
@@ -308,7 +318,9 @@ fn welcome(
     purpose: Purpose,
     theirs: &Greeting,
 ) -> Result<(ChecksumKey, ChecksumKey), HelloError> {
-    let ours = shared.greeting(handler, purpose, theirs.from);
+    let ours = shared
+        .greeting(handler, purpose, theirs.from)
+        .map_err(|refusal| HelloError::Refused(theirs.from, refusal))?;
     let mut welcome = PREFACE.to_vec();
     let head = ours.encode_to_vec();
     if !seal::<&[u8]>(&mut ChecksumKey::greeting(), Kind::Welcome, &head, &[], &mut welcome) {
@@ -343,12 +355,12 @@ const HTTP_ADVICE: &str =
 
 fn refuse_hello(shared: &TransportState, stream: &Wire, from: SocketAddr, error: HelloError) {
     let refusal = match error {
-        HelloError::Stranger(stranger) => {
-            record_stranger(shared, from, stranger);
-            if stranger == Stranger::Http {
+        HelloError::ForeignProtocol(protocol) => {
+            record_foreign_protocol(shared, from, protocol);
+            if protocol == ForeignProtocol::Http {
                 answer_http(stream);
             }
-            if stranger != Stranger::PlainText {
+            if protocol != ForeignProtocol::PlainText {
                 return;
             }
             Refusal::Protocol { reason: "this port demands TLS: use its https URL".to_owned() }
@@ -393,11 +405,11 @@ fn refuse_hello(shared: &TransportState, stream: &Wire, from: SocketAddr, error:
 }
 
 /// Counts and logs a connection with another protocol.
-fn record_stranger(shared: &TransportState, from: SocketAddr, stranger: Stranger) {
-    shared.counters.update(|stats| increment(&mut stats.faults, stranger.label()));
-    if shared.claim_log_line(stranger.label(), 0) {
-        let advice = if stranger == Stranger::Http { HTTP_ADVICE } else { "" };
-        log::warn!("closed a connection from {from} to the peer port: it {stranger}{advice}");
+fn record_foreign_protocol(shared: &TransportState, from: SocketAddr, protocol: ForeignProtocol) {
+    shared.counters.update(|stats| increment(&mut stats.faults, protocol.label()));
+    if shared.claim_log_line(protocol.label(), 0) {
+        let advice = if protocol == ForeignProtocol::Http { HTTP_ADVICE } else { "" };
+        log::warn!("closed a connection from {from} to the peer port: it {protocol}{advice}");
     }
 }
 

@@ -14,8 +14,8 @@ use super::url::PeerUrl;
 use super::wire::{Side, TlsFailure, Wire};
 use crate::Refusal;
 use crate::codec::{
-    ChecksumKey, FrameError, FrameLimits, Greeting, Kind, PREFACE, PREFACE_LEN, PrefaceError,
-    Stranger, check_preface, read_body, read_header, seal,
+    ChecksumKey, ForeignProtocol, FrameError, FrameLimits, Greeting, Kind, PREFACE, PREFACE_LEN,
+    PrefaceError, check_preface, read_body, read_header, seal,
 };
 
 /// Why no connection was made.
@@ -24,7 +24,7 @@ pub(super) enum DialError {
     #[error("{0}")]
     Io(io::Error),
     #[error("the process at this address {0}")]
-    Stranger(Stranger),
+    ForeignProtocol(ForeignProtocol),
     #[error("the handshake failed: {0}")]
     Frame(FrameError),
     #[error("no TLS connection: {0}")]
@@ -42,7 +42,7 @@ impl DialError {
     pub(super) const fn label(&self) -> &'static str {
         match self {
             Self::Io(_) => "unreachable",
-            Self::Stranger(stranger) => stranger.label(),
+            Self::ForeignProtocol(protocol) => protocol.label(),
             Self::Frame(_) => "handshake",
             Self::Insecure(TlsFailure::Refused { label, .. }) => label,
             Self::Insecure(TlsFailure::Io(_)) => "tls_failed",
@@ -54,7 +54,7 @@ impl DialError {
     /// Whether no process, or another one than the peer, answered at the URL.
     pub(super) const fn is_missing(&self) -> bool {
         match self {
-            Self::Io(_) | Self::Stranger(_) | Self::Frame(_) | Self::Insecure(_) => true,
+            Self::Io(_) | Self::ForeignProtocol(_) | Self::Frame(_) | Self::Insecure(_) => true,
             Self::Refused(refusal) | Self::WeRefused(refusal) => {
                 matches!(refusal, Refusal::WrongMember { .. } | Refusal::WrongCluster { .. })
             }
@@ -68,8 +68,8 @@ impl DialError {
             Self::Io(error) | Self::Insecure(TlsFailure::Io(error)) => error,
             Self::Insecure(error) => io::Error::new(io::ErrorKind::InvalidData, error.to_string()),
             Self::Frame(error) => io::Error::new(io::ErrorKind::InvalidData, error),
-            Self::Stranger(stranger) => {
-                io::Error::new(io::ErrorKind::InvalidData, stranger.to_string())
+            Self::ForeignProtocol(protocol) => {
+                io::Error::new(io::ErrorKind::InvalidData, protocol.to_string())
             }
             Self::Refused(refusal) | Self::WeRefused(refusal) => io::Error::other(refusal),
             Self::Stopping => io::ErrorKind::Interrupted.into(),
@@ -106,8 +106,6 @@ pub(super) struct Established {
     pub(super) receive: ChecksumKey,
     /// The limits of the frames that the other side reads.
     pub(super) limits: FrameLimits,
-    /// Whether the other side can resume a snapshot.
-    pub(super) resumes_snapshots: bool,
 }
 
 /// A connection for sending to an admitted peer.
@@ -117,8 +115,6 @@ pub(super) struct Link {
     pub(super) replies: ReturnPath,
     /// The limits of the frames that the other side reads.
     pub(super) limits: FrameLimits,
-    /// Whether the other side can resume a snapshot.
-    pub(super) resumes_snapshots: bool,
     pub(super) _registered: Option<SocketGuard>,
     /// Counts a reverse connection against the limit of admitted ones.
     pub(super) _permit: Option<ConnectionPermit>,
@@ -167,13 +163,7 @@ impl Dialled {
     /// Combines both greetings into the keys and limits of the connection.
     pub(super) fn establish(self, ours: &Greeting, theirs: &Greeting) -> Established {
         let (send, receive) = ChecksumKey::pair(ours.nonce, theirs.nonce);
-        Established {
-            dialled: self,
-            send,
-            receive,
-            limits: theirs.limits(),
-            resumes_snapshots: theirs.resumes_snapshots,
-        }
+        Established { dialled: self, send, receive, limits: theirs.limits() }
     }
 
     /// Turns the connection into a reader. The socket stays registered while the guard is kept.
@@ -185,13 +175,12 @@ impl Dialled {
 impl Established {
     /// Turns the connection into a link for sending.
     pub(super) fn into_link(self) -> Link {
-        let Self { dialled, send, receive, limits, resumes_snapshots } = self;
+        let Self { dialled, send, receive, limits } = self;
         Link {
             stream: dialled.stream,
             key: send,
             replies: ReturnPath::new(dialled.reader.buffer().to_vec(), receive),
             limits,
-            resumes_snapshots,
             _registered: dialled._registered,
             _permit: None,
         }
@@ -221,7 +210,7 @@ fn read_preface(reader: &mut Reader) -> Result<(), DialError> {
     })?;
 
     check_preface(&preface).map_err(|error| match error {
-        PrefaceError::Stranger(stranger) => DialError::Stranger(stranger),
+        PrefaceError::ForeignProtocol(protocol) => DialError::ForeignProtocol(protocol),
         // The refusal has the two versions from the other side's view.
         PrefaceError::Refused(Refusal::Incompatible { ours, theirs }) => {
             DialError::Refused(Refusal::Incompatible { ours: theirs, theirs: ours })
@@ -241,7 +230,7 @@ fn connect(url: &PeerUrl, timeout: Duration) -> io::Result<TcpStream> {
             Ok(stream) if stream.local_addr().ok() == Some(address) => {
                 last = io::ErrorKind::ConnectionRefused.into();
             }
-            Ok(stream) => return Ok(stream),
+            Ok(stream) => return super::socket::adopt(stream),
             Err(error) => last = error,
         }
     }

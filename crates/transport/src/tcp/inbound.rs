@@ -17,6 +17,7 @@ use crate::codec::{
     read_header,
 };
 use crate::counters::increment;
+use crate::log;
 use crate::{FrameFault, Handler, Lane, Refusal};
 
 /// The largest number of messages that are passed to the handler together.
@@ -45,7 +46,7 @@ struct SlotState {
     newest: u64,
     stream: Option<Arc<Wire>>,
     taken: bool,
-    /// Whether the peer in use opens reverse connections on request.
+    /// Whether reverse connections can be requested on the connection in use: a message lane that the peer has dialled.
     opens_reverse: bool,
 }
 
@@ -88,7 +89,7 @@ impl ConnectionSlot {
         (self.newest() == before).then(|| self.take(stream))
     }
 
-    /// Whether the connected peer opens reverse connections on request.
+    /// Whether the peer is connected, and can be asked for reverse connections.
     pub(super) fn opens_reverse(&self) -> bool {
         let state = self.state.lock();
         state.taken && state.opens_reverse
@@ -120,7 +121,7 @@ pub(super) struct SlotGuard {
 }
 
 impl SlotGuard {
-    /// Records whether the peer opens reverse connections on request.
+    /// Records whether reverse connections can be requested on this connection.
     pub(super) fn set_opens_reverse(&self, opens: bool) {
         self.slot.state.lock().opens_reverse = opens;
     }

@@ -15,6 +15,7 @@ use super::peer::Peer;
 use super::reverse::{self, ReverseLane};
 use super::shared::TransportState;
 use crate::codec::{FrameError, FrameLimits, Kind, Purpose, body_len};
+use crate::log;
 use crate::{Envelope, Lane, Refusal};
 
 /// How often an idle lane, or one whose write is blocked, checks whether the other side has closed the connection. A
@@ -62,6 +63,7 @@ impl Liveness<'_> {
     fn check(&mut self) -> Result<(), LinkEnd> {
         if let Some(requests) = poll_replies(self.link)? {
             self.last_reply = Instant::now();
+            self.shared.note_contact(self.peer.id);
             reverse::open(self.shared, self.peer, &requests);
         }
         if self.last_reply.elapsed() > self.shared.options.idle_timeout {
@@ -170,6 +172,7 @@ fn use_link(shared: &Arc<TransportState>, peer: &Arc<Peer>, lane: Lane, mut link
     log::debug!("the {} lane to {peer} is connected", lane.label());
     if lane == Lane::Message {
         peer.active.lock().get_or_insert_with(Instant::now);
+        shared.note_connected(peer.id);
         let how = if peer.lane(lane).has_reverse() {
             " over a connection that it has opened"
         } else {
@@ -191,6 +194,7 @@ fn use_link(shared: &Arc<TransportState>, peer: &Arc<Peer>, lane: Lane, mut link
 
     if lane == Lane::Message && !peer.lane(lane).is_replaced() {
         *peer.active.lock() = None;
+        shared.note_error(peer.id, &end);
         log::info!("no longer connected to {peer}: {end}");
     }
     if matches!(end, LinkEnd::Finished) {
@@ -345,10 +349,10 @@ mod tests {
             key,
             replies: ReturnPath::new(flood, back),
             limits: FrameLimits::HANDSHAKE,
-            resumes_snapshots: false,
             _registered: None,
             _permit: None,
         };
+
         for round in 0..3 {
             assert!(matches!(poll_replies(&mut link), Ok(Some(_))), "they end in turn {round}");
         }

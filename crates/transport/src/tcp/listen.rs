@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 
 use super::url::PeerUrl;
 use super::{Accepts, TcpError};
+use crate::log;
 
 /// Listens on the addresses of all URLs. Two that differ only in their scheme share a listener.
 pub(super) fn on_urls(urls: &[String]) -> Result<Vec<(TcpListener, Accepts)>, TcpError> {

@@ -30,6 +30,11 @@ impl LogLimiter {
         }
         is_due
     }
+
+    /// Makes all lines about a peer due again.
+    pub(super) fn forget(&self, peer: u64) {
+        self.0.lock().retain(|(_, id), _| *id != peer);
+    }
 }
 
 #[cfg(test)]

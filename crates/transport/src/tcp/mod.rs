@@ -19,6 +19,8 @@ mod output;
 mod peer;
 mod queue;
 mod reverse;
+#[cfg(feature = "tls")]
+mod revocations;
 mod secure;
 mod shared;
 mod snapshot;
@@ -27,6 +29,7 @@ mod snapshot_receive;
 mod snapshot_send;
 mod wire;
 
+mod socket;
 mod url;
 pub use url::check_peer_urls;
 
@@ -37,20 +40,21 @@ mod options;
 pub use options::TcpOptions;
 
 mod query;
-pub use query::{query, query_members, query_with};
+pub use query::{query, query_members};
 
 use std::fmt;
 use std::io::{self, Read};
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::num::NonZeroU64;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::completion::SnapshotCompletion;
+use crate::log;
 use crate::{
     Envelope, Handler, Identity, Lane, PeerError, QueryError, QueueUsage, SnapshotDone,
     SnapshotEnvelope, SnapshotSendError, Stats, Transport,
@@ -108,7 +112,7 @@ pub enum TcpError {
     OwnCertificate(crate::tls::TlsError),
 }
 
-crate::chain::debug_as_message!(TcpError);
+oarlock_tls::debug_as_message!(TcpError);
 
 /// A [`Transport`] over TCP. Dropping it stops it.
 ///
@@ -152,6 +156,10 @@ pub struct TcpTransport {
     addresses: Vec<SocketAddr>,
     /// The listeners, until the transport is started.
     listeners: Mutex<Vec<(TcpListener, Accepts)>>,
+    /// The listeners that the stop shuts down in every process. `None` if others may have lent them.
+    own_listeners: Option<Mutex<Vec<Arc<TcpListener>>>>,
+    /// The process that has started the transport.
+    process: OnceLock<u32>,
 }
 
 impl fmt::Debug for TcpTransport {
@@ -180,7 +188,7 @@ impl TcpTransport {
         let listeners = resolved
             .map(|address| TcpListener::bind(address).map_err(|error| listen_error(address, error)))
             .collect::<Result<_, _>>()?;
-        Self::new(identity, listeners, options)
+        Self::new(identity, listeners, options).map(Self::owning_listeners)
     }
 
     /// As [`bind`](Self::bind), but with peer URLs such as `http://127.0.0.1:2380`, for a member that listens at the
@@ -196,7 +204,12 @@ impl TcpTransport {
         urls: &[String],
         options: TcpOptions,
     ) -> Result<Self, TcpError> {
-        Self::with_listeners(identity, listen::on_urls(urls)?, options)
+        Self::with_listeners(identity, listen::on_urls(urls)?, options).map(Self::owning_listeners)
+    }
+
+    fn owning_listeners(mut self) -> Self {
+        self.own_listeners = Some(Mutex::default());
+        self
     }
 
     /// Uses existing listeners, and puts them into blocking mode. Without listeners, the transport only dials. With
@@ -232,14 +245,23 @@ impl TcpTransport {
             return Err(TcpError::Identity { reason: "more than 16 peer urls" });
         }
 
+        let failed = |error| listen_error("a given listener", error);
         let mut addresses = Vec::new();
-        for (listener, _) in &listeners {
-            let address = listener.set_nonblocking(false).and_then(|()| listener.local_addr());
-            addresses.push(address.map_err(|error| listen_error("a given listener", error))?);
+        let mut prepared = Vec::new();
+        for (listener, accepts) in listeners {
+            let listener = socket::above_stdio(listener).map_err(failed)?;
+            listener.set_nonblocking(false).map_err(failed)?;
+            addresses.push(listener.local_addr().map_err(failed)?);
+            prepared.push((listener, accepts));
         }
 
-        let shared = Arc::new(TransportState::new(identity, options));
-        Ok(Self { shared, addresses, listeners: Mutex::new(listeners) })
+        Ok(Self {
+            shared: Arc::new(TransportState::new(identity, options)),
+            addresses,
+            listeners: Mutex::new(prepared),
+            own_listeners: None,
+            process: OnceLock::new(),
+        })
     }
 
     /// Starts to accept and to dial. Connections that arrived since `bind` are served now.
@@ -253,13 +275,15 @@ impl TcpTransport {
             return Err(TcpError::Stopped);
         }
 
+        self.process.get_or_init(std::process::id);
+
         // With `peers` locked, each peer gets its lanes either here or in `add_peer`.
         let peers = shared.peers.lock();
         shared.handler.set(Arc::clone(&handler)).map_err(|_| TcpError::Started)?;
         let started = peers.values().try_for_each(|peer| run_lanes(shared, peer));
         drop(peers);
 
-        started.and_then(|()| self.spawn_reporter_and_listeners(handler)).map_err(|error| {
+        started.and_then(|()| self.spawn_lasting_threads(handler)).map_err(|error| {
             self.stop();
             TcpError::Thread(error)
         })
@@ -271,19 +295,41 @@ impl TcpTransport {
         &self.addresses
     }
 
-    fn spawn_reporter_and_listeners(&self, handler: Arc<dyn Handler>) -> io::Result<()> {
+    fn spawn_lasting_threads(&self, handler: Arc<dyn Handler>) -> io::Result<()> {
         let threads = &self.shared.threads;
         let shared = Arc::clone(&self.shared);
         threads.spawn_lasting("oarlock-report".into(), move || shared.reporter.run(&handler))?;
+        #[cfg(feature = "tls")]
+        revocations::watch(&self.shared)?;
 
         let mut listeners = self.listeners.lock();
         for (listener, accepts) in std::mem::take(&mut *listeners) {
+            let listener = Arc::new(listener);
+            if let Some(own) = &self.own_listeners {
+                own.lock().push(Arc::clone(&listener));
+            }
+
             let shared = Arc::clone(&self.shared);
             threads.spawn_lasting("oarlock-accept".into(), move || {
                 accept::run(&shared, &listener, accepts);
             })?;
         }
         Ok(())
+    }
+
+    /// Ends the threads that accept. A forked child has copies of the listeners, which would keep their ports. Linux
+    /// ends those too with `shutdown`, so that is used only for listeners that nobody has lent (O61).
+    fn stop_listening(&self, deadline: Instant) {
+        self.listeners.lock().clear();
+
+        let own = self.own_listeners.as_ref().map(|own| std::mem::take(&mut *own.lock()));
+        let shut_down = |listener| rustix::net::shutdown(listener, rustix::net::Shutdown::Both);
+        if own.is_some_and(|own| own.into_iter().map(shut_down).all(|result| result.is_ok())) {
+            return;
+        }
+        for address in self.addresses.iter().copied() {
+            accept::wake(address, deadline);
+        }
     }
 
     fn check_peer(&self, id: u64, urls: &[String]) -> Result<Vec<PeerUrl>, PeerError> {
@@ -322,10 +368,14 @@ impl TcpTransport {
         shared.counters.add_peer(id); // before the lanes start, because they count at once
         if shared.handler.get().is_some() {
             run_lanes(shared, &peer).map_err(|error| {
-                log::error!("nothing is sent to {peer}, because no thread can be started: {error}");
+                if shared.claim_log_line("thread", id) {
+                    log::error!(
+                        "nothing is sent to {peer} yet, because no thread can be started: {error}"
+                    );
+                }
                 peer.finish(Duration::ZERO);
                 shared.counters.remove_peer(id);
-                PeerError::Stopped
+                if shared.lanes.is_stopping() { PeerError::Stopped } else { PeerError::NoThread }
             })?;
         }
         peers.insert(id, Arc::clone(&peer));
@@ -448,12 +498,7 @@ impl Transport for TcpTransport {
         let _ = self.shared.threads.spawn(format!("oarlock-snap-{:x}", peer.id), move || {
             let result =
                 snapshot_send::send(&shared, &peer, &envelope, content, Arc::clone(&permit));
-            shared.counters.peer(peer.id, |stats| match &result {
-                Ok(()) => stats.snapshots_sent += 1,
-                Err(_) => stats.snapshots_failed += 1,
-            });
-            drop(permit); // before `report`, so that `done` can send the next one
-            outcome.report(result);
+            outcome.finish(result, &shared.counters, permit);
         });
     }
 
@@ -486,7 +531,7 @@ impl Transport for TcpTransport {
         payload: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, QueryError> {
-        query_with(&self.shared.options, urls, kind, payload, timeout)
+        query(&self.shared.options, urls, kind, payload, timeout)
     }
 
     fn round_trip(&self, id: u64, timeout: Duration) -> Option<Duration> {
@@ -536,6 +581,11 @@ impl Transport for TcpTransport {
     }
 
     fn stop(&self) {
+        // A forked copy has none of the threads, and would close the connections of its parent.
+        if self.process.get().is_some_and(|process| *process != std::process::id()) {
+            return;
+        }
+
         let shared = &self.shared;
         let end = Instant::now() + STOP_TIMEOUT;
 
@@ -554,10 +604,7 @@ impl Transport for TcpTransport {
             }
             shared.incoming_snapshots.cancel(|_| true);
 
-            self.listeners.lock().clear();
-            for address in self.addresses.iter().copied() {
-                accept::wake(address);
-            }
+            self.stop_listening(end);
         }
 
         let mut left = shared.lanes.wait(end);

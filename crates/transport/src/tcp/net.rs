@@ -97,6 +97,7 @@ pub(super) fn write_with_stall_check<E: From<io::Error>>(
     mut stalled: impl FnMut(Duration) -> Result<(), E>,
 ) -> Result<(), E> {
     let mut progress = Instant::now();
+    let mut checked = progress;
     let mut is_unsent = false;
     while is_unsent || !slices.is_empty() {
         let slice_count = slices.len().min(MAX_SLICES);
@@ -106,7 +107,13 @@ pub(super) fn write_with_stall_check<E: From<io::Error>>(
                 is_unsent = unsent;
                 IoSlice::advance_slices(&mut slices, taken);
             }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            // A signal restarts the system's timeout, which frequent ones would never let expire (O61).
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                if checked.max(progress).elapsed() >= stream.write_timeout()? {
+                    checked = Instant::now();
+                    stalled(progress.elapsed())?;
+                }
+            }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => stalled(progress.elapsed())?,
             Err(error) => return Err(error.into()),
         }
@@ -151,6 +158,7 @@ pub(super) fn close_gracefully(stream: &Wire) {
             return;
         }
         match stream.discard(&mut discarded) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Ok(0) | Err(_) => return,
             Ok(_) => {}
         }
@@ -261,6 +269,11 @@ impl Sockets {
         open.next += 1;
         open.streams.insert(number, Arc::clone(stream));
         Some(SocketGuard { sockets: Arc::clone(self), number })
+    }
+
+    #[cfg(feature = "tls")]
+    pub(super) fn all(&self) -> Vec<Arc<Wire>> {
+        self.0.lock().streams.values().cloned().collect()
     }
 
     /// Closes all connections, and refuses new ones.

@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use crate::codec::FrameLimits;
 
+/// A longer time, such as `Duration::MAX`, counts as this year, since it may not fit into an `Instant`.
+pub(super) const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
+
 /// Limits and deadlines. The defaults suit a cluster in one region.
 #[derive(Clone, Debug)]
 pub struct TcpOptions {
@@ -74,7 +77,7 @@ impl TcpOptions {
     /// limit half-open connections.
     #[must_use]
     pub fn handshake_timeout(mut self, timeout: Duration) -> Self {
-        self.handshake_timeout = timeout.max(Duration::from_millis(1));
+        self.handshake_timeout = timeout.clamp(Duration::from_millis(1), LONGEST);
         self
     }
 
@@ -82,7 +85,7 @@ impl TcpOptions {
     /// `ConnReadTimeout`. Keepalives are sent three times as often.
     #[must_use]
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
-        self.idle_timeout = timeout.max(Duration::from_millis(10));
+        self.idle_timeout = timeout.clamp(Duration::from_millis(10), LONGEST);
         self
     }
 
@@ -90,7 +93,7 @@ impl TcpOptions {
     /// `ConnWriteTimeout`.
     #[must_use]
     pub fn write_timeout(mut self, timeout: Duration) -> Self {
-        self.write_timeout = timeout.max(Duration::from_millis(1));
+        self.write_timeout = timeout.clamp(Duration::from_millis(1), LONGEST);
         self
     }
 
@@ -102,7 +105,7 @@ impl TcpOptions {
     /// [`idle_timeout`]: Self::idle_timeout
     #[must_use]
     pub fn snapshot_timeout(mut self, timeout: Duration) -> Self {
-        self.snapshot_timeout = timeout.max(Duration::from_millis(10));
+        self.snapshot_timeout = timeout.clamp(Duration::from_millis(10), LONGEST);
         self
     }
 
@@ -140,8 +143,8 @@ impl TcpOptions {
     /// etcd's dial limiter, and 1 s, so that a returning peer is found within about an election timeout.
     #[must_use]
     pub fn backoff(mut self, first: Duration, longest: Duration) -> Self {
-        let first = first.max(Duration::from_millis(1));
-        self.backoff = (first, longest.max(first));
+        let first = first.clamp(Duration::from_millis(1), LONGEST);
+        self.backoff = (first, longest.clamp(first, LONGEST));
         self
     }
 
@@ -218,6 +221,13 @@ impl TcpOptions {
     pub fn tls(mut self, tls: crate::tls::Tls) -> Self {
         self.tls = Some(tls);
         self
+    }
+
+    /// The certificates that [`tls`](Self::tls) has set.
+    #[cfg(feature = "tls")]
+    #[must_use]
+    pub const fn certificates(&self) -> Option<&crate::tls::Tls> {
+        self.tls.as_ref()
     }
 
     /// The limits of the frames between members.

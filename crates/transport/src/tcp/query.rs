@@ -6,11 +6,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::dial::{DialError, DialTimeouts, dial};
+use super::options::LONGEST;
 use super::options::TcpOptions;
 use super::secure;
 use super::shared::TransportState;
 use super::url::PeerUrl;
+use super::wire::TlsFailure;
 use crate::codec::{FrameError, FrameLimits, Greeting, Kind};
+use crate::log;
 use crate::{PeerError, QUERY_MEMBERS, QueryError};
 
 /// An answer is a head of at most 1 MiB.
@@ -19,7 +22,7 @@ const ANSWER_LIMITS: FrameLimits = FrameLimits { body: 1 << 20, payloads: 0 };
 const MAX_QUESTION: usize = 32 << 10;
 
 /// Sends a query to one URL after the other, until one answers. `timeout` limits the total time. Blocks the calling
-/// thread.
+/// thread. URLs that begin with `https` need the certificates in `options`.
 ///
 /// [`Handler::query`](crate::Handler::query) of the other side answers. Question (at most 32 KiB) and answer (at most 1
 /// MiB) are opaque to the transport. The identity of neither side is proven.
@@ -27,19 +30,6 @@ const MAX_QUESTION: usize = 32 << 10;
 /// # Errors
 /// No URL answered. The error is that of the last one.
 pub fn query(
-    urls: &[String],
-    kind: &str,
-    payload: Bytes,
-    timeout: Duration,
-) -> Result<Bytes, QueryError> {
-    query_with(&TcpOptions::new(), urls, kind, payload, timeout)
-}
-
-/// As [`query`], with the certificates in these options for URLs that begin with `https`.
-///
-/// # Errors
-/// As for [`query`].
-pub fn query_with(
     options: &TcpOptions,
     urls: &[String],
     kind: &str,
@@ -51,7 +41,7 @@ pub fn query_with(
         return Err(QueryError::TooLong { len, limit: MAX_QUESTION });
     }
 
-    let end = Instant::now() + timeout;
+    let end = Instant::now() + timeout.min(LONGEST);
     let urls = PeerUrl::parse_all(0, urls).map_err(QueryError::Url)?;
     let mut result = Err(QueryError::Url(PeerError::NoUrl { id: 0 }));
     for (tried, url) in urls.iter().enumerate() {
@@ -70,27 +60,35 @@ pub fn query_with(
 }
 
 /// Queries the members of a cluster, as a process does that wants to join. Returns the bytes of [`Handler::members`].
+/// With TLS, pass [`QUERY_MEMBERS`] to [`query`] instead.
 ///
 /// [`Handler::members`]: crate::Handler::members
 ///
 /// # Errors
 /// As for [`query`].
 pub fn query_members(urls: &[String], timeout: Duration) -> Result<Bytes, QueryError> {
-    query(urls, QUERY_MEMBERS, Bytes::new(), timeout)
+    query(&TcpOptions::new(), urls, QUERY_MEMBERS, Bytes::new(), timeout)
 }
 
 /// Times a query for the members, which every version answers without its node's thread. Stopping interrupts it.
 pub(super) fn round_trip(shared: &TransportState, id: u64, timeout: Duration) -> Option<Duration> {
     let url = shared.peer(id)?.urls.lock().pick()?;
-    let time = timeout.max(Duration::from_millis(1));
+    let time = timeout.clamp(Duration::from_millis(1), LONGEST);
     // A stop cannot interrupt the connecting, so that gets the smaller part.
     let timeouts = DialTimeouts { connect: time / 4, handshake: time, write: time };
 
     let hello = Greeting::query(QUERY_MEMBERS);
     let side = secure::dialling(&shared.options, &url).ok()?;
     let sockets = Some(&shared.sockets);
-    let dialled =
-        dial(&url, side, &hello, Some(Bytes::new()), timeouts, ANSWER_LIMITS, sockets).ok()?;
+    let dialled = dial(&url, side, &hello, Some(Bytes::new()), timeouts, ANSWER_LIMITS, sockets);
+
+    // The lanes keep their connections, so only this shows that a new one would fail.
+    if let Err(DialError::Insecure(TlsFailure::Refused { label, reason })) = &dialled
+        && shared.claim_log_line(label, id)
+    {
+        log::warn!("a new connection to member {id:x} at {} fails: {reason}", url.as_str());
+    }
+    let dialled = dialled.ok()?;
     (dialled.kind == Kind::Answer).then_some(dialled.round_trip)
 }
 
@@ -120,7 +118,7 @@ fn query_error(url: &PeerUrl, error: DialError) -> QueryError {
     match error {
         DialError::Insecure(error) => QueryError::Insecure { url, reason: error.to_string() },
         DialError::Io(source) => QueryError::Unreachable { url, source },
-        DialError::Stranger(stranger) => QueryError::Stranger { url, stranger },
+        DialError::ForeignProtocol(protocol) => QueryError::ForeignProtocol { url, protocol },
         DialError::Frame(source) => QueryError::Broken { url, source },
         DialError::Refused(refusal) | DialError::WeRefused(refusal) => {
             QueryError::Refused { url, refusal }

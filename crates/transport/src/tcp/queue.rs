@@ -136,6 +136,7 @@ mod tests {
         assert_eq!(queue.push(envelope("k", Shed::First)), 1, "k itself");
         assert_eq!(queue.push(envelope("v", Shed::Last)), 1, "d gives way");
         assert_eq!(names(&mut queue), ["a", "b", "c", "v"]);
+
         for _ in 0..4 {
             queue.push(envelope("v", Shed::Last));
         }
@@ -188,6 +189,7 @@ mod tests {
                     popped.extend(names(&mut queue));
                 }
             }
+
             while !queue.is_empty() {
                 popped.extend(names(&mut queue));
             }

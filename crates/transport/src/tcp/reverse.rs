@@ -20,6 +20,7 @@ use super::shared::{ConnectionPermit, TransportState};
 use super::wire::Wire;
 use crate::Lane;
 use crate::codec::{Purpose, Requests};
+use crate::log;
 
 /// How often a snapshot that waits for its connection checks whether it is still needed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -139,8 +140,8 @@ impl ReverseSnapshotSlot {
     }
 }
 
-/// Gets a connection for a snapshot to a peer that could not be dialled because of `error`. The peer opens it, if it is
-/// connected to this member and supports that.
+/// Gets a connection for a snapshot to a peer that could not be dialled because of `error`. The peer opens it, if it
+/// has dialled this member.
 pub(super) fn snapshot_link(
     shared: &TransportState,
     peer: &Peer,

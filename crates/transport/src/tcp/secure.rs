@@ -18,8 +18,9 @@ pub(super) fn dialling<'a>(
     #[cfg(feature = "tls")]
     if let Some(tls) = &options.tls {
         tls.refresh();
+        let check = tls.revocation_check();
         if let Some(config) = tls.dialler() {
-            return Ok(Some(Side::Dials(config, url.host())));
+            return Ok(Some(Side::Dials(check, config, url.host())));
         }
     }
     let _ = options;
@@ -32,7 +33,7 @@ pub(super) fn accepting(options: &TcpOptions) -> Option<Side<'static>> {
     #[cfg(feature = "tls")]
     if let Some(tls) = &options.tls {
         tls.refresh();
-        return Some(Side::Accepts(tls.acceptor()));
+        return Some(Side::Accepts(tls.revocation_check(), tls.acceptor()));
     }
     let _ = options;
     None

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -22,6 +22,7 @@ use crate::bandwidth::Bandwidth;
 use crate::codec::{FrameError, FrameLimits, Greeting, Kind, Purpose};
 use crate::completion::InFlight;
 use crate::counters::{Counters, increment};
+use crate::log;
 use crate::reporter::Reporter;
 use crate::threads::Threads;
 use crate::{Envelope, Handler, Identity, Lane, Refusal};
@@ -128,13 +129,14 @@ impl TransportState {
         handler: &Arc<dyn Handler>,
         purpose: Purpose,
         to: u64,
-    ) -> Greeting {
+    ) -> Result<Greeting, Refusal> {
+        let greeting = Greeting::new(purpose, &self.identity, to, handler.hello(to))?;
         let limits = self.options.limits();
-        Greeting {
+        Ok(Greeting {
             max_frame: limits.body as u64,
             max_payloads: limits.payloads as u64,
-            ..Greeting::new(purpose, &self.identity, to, handler.hello(to))
-        }
+            ..greeting
+        })
     }
 
     /// As [`establish`](Self::establish), for a connection for sending.
@@ -168,6 +170,7 @@ impl TransportState {
 
         peer.urls.lock().failed(&url);
         self.counters.peer(peer.id, |stats| stats.connect_failures += 1);
+        self.note_error(peer.id, &error);
         self.log_dial_error(peer, &url, purpose, &error);
         self.report_dial_error(peer.id, purpose, &error);
         Err(error)
@@ -182,8 +185,8 @@ impl TransportState {
             }
             DialError::Refused(refusal) => self.refused_by(id, refusal),
             DialError::WeRefused(refusal) => self.counters.refused(refusal),
-            DialError::Stranger(stranger) => {
-                self.counters.update(|stats| increment(&mut stats.faults, stranger.label()));
+            DialError::ForeignProtocol(protocol) => {
+                self.counters.update(|stats| increment(&mut stats.faults, protocol.label()));
             }
             DialError::Frame(error) => self.count_fault(error),
             DialError::Insecure(TlsFailure::Refused { label, .. }) => {
@@ -255,7 +258,7 @@ impl TransportState {
             write: self.options.write_timeout,
         };
         let side = secure::dialling(&self.options, url).map_err(DialError::Insecure)?;
-        let ours = self.greeting(handler, purpose, peer.id);
+        let ours = self.greeting(handler, purpose, peer.id).map_err(DialError::WeRefused)?;
         let sockets =
             Some(if purpose == Purpose::Snapshot { &peer.snapshot_sockets } else { &self.sockets });
 
@@ -266,7 +269,7 @@ impl TransportState {
         let (_, theirs) = Greeting::read(&dialled.head).map_err(DialError::WeRefused)?;
 
         let mut established = dialled.establish(&ours, &theirs);
-        if let Err(refusal) = self.check_welcome(handler, peer.id, theirs) {
+        if let Err(refusal) = self.check_membership(handler, peer.id, theirs) {
             let stream = &established.dialled.stream;
             let _ = write_frame(stream, &mut established.send, Kind::Refusal, &refusal.encode());
             return Err(DialError::WeRefused(refusal));
@@ -275,7 +278,7 @@ impl TransportState {
     }
 
     /// Checks the member that has welcomed this one.
-    fn check_welcome(
+    fn check_membership(
         &self,
         handler: &Arc<dyn Handler>,
         id: u64,
@@ -283,6 +286,7 @@ impl TransportState {
     ) -> Result<(), Refusal> {
         self.identity.check_acceptor(theirs.cluster, theirs.from, id)?;
         theirs.check_group()?;
+        theirs.check_release()?;
         handler.admit(&theirs.into_info())
     }
 
@@ -369,6 +373,21 @@ impl TransportState {
         if let Some(label) = error.label() {
             self.counters.update(|stats| increment(&mut stats.faults, label));
         }
+    }
+
+    /// Lets the next loss of a peer be logged, however recent the last one was.
+    pub(super) fn note_connected(&self, id: u64) {
+        self.log_limiter.forget(id);
+        self.note_contact(id);
+    }
+
+    pub(super) fn note_contact(&self, id: u64) {
+        self.counters.peer(id, |stats| stats.last_contact = Some(Instant::now()));
+    }
+
+    pub(super) fn note_error(&self, id: u64, error: &dyn std::fmt::Display) {
+        let error = Some((Instant::now(), error.to_string()));
+        self.counters.peer(id, |stats| stats.last_error = error);
     }
 
     pub(super) fn claim_log_line(&self, label: &'static str, id: u64) -> bool {

@@ -62,8 +62,7 @@ impl<'a> Connector<'a> {
         let mut closed_ports = 0;
         while self.pause(deadline) {
             let error = match self.attempt() {
-                Ok(connection) if connection.link.resumes_snapshots => return Ok(connection),
-                Ok(_) => break, // an earlier version has replaced the receiver
+                Ok(connection) => return Ok(connection),
                 Err(error) => error,
             };
 

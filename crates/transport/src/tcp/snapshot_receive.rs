@@ -169,12 +169,12 @@ fn serve(shared: &TransportState, connection: &mut Connection, transfer: &Transf
         Ok(()) => {}
         Err(ReadError::SenderFailed(refusal)) => transfer.abort(Abort::SenderFailed(refusal)),
         // No refusal is sent, because the sender would take it for the answer.
-        Err(ReadError::Broken(error)) if transfer.is_resumable() => {
+        Err(ReadError::Broken(error)) => {
             if !connection.is_ended_here(shared) {
                 shared.record_fault(connection.id, &error);
             }
         }
-        Err(ReadError::Broken(error) | ReadError::Violation(error)) => {
+        Err(ReadError::Violation(error)) => {
             let error = Arc::new(error);
             transfer.abort(Abort::Frame(Arc::clone(&error)));
             connection.end(shared, &error);
@@ -182,7 +182,7 @@ fn serve(shared: &TransportState, connection: &mut Connection, transfer: &Transf
     }
 
     // The sender may notice the break one idle timeout later than this side.
-    let waits = transfer.is_resumable() && !options.snapshot_grace.is_zero();
+    let waits = !options.snapshot_grace.is_zero();
     let grace = if waits { options.snapshot_grace + options.idle_timeout } else { Duration::ZERO };
     transfer.suspend(grace);
 }

@@ -16,6 +16,7 @@ use super::snapshot_connect::{Connector, SnapshotLink};
 use crate::bandwidth::Reservation;
 use crate::codec::{ContentDigest, FrameError, Kind, SnapshotStart, decode_u64, seal};
 use crate::completion::SnapshotPermit;
+use crate::log;
 use crate::{Refusal, SnapshotEnvelope, SnapshotSendError};
 
 /// How many replies are read in a row, so that a flood of them cannot keep the sender from its deadlines.
@@ -49,16 +50,12 @@ fn transfer(
 ) -> Result<(), SnapshotSendError> {
     let mut connector = Connector::new(shared, peer);
     let connection = connector.connect()?;
-    let transfer_id = connection.link.resumes_snapshots.then(crate::identity::random_id);
-    if transfer_id.is_none() && envelope.len == SnapshotEnvelope::UNKNOWN_LEN {
-        return Err(SnapshotSendError::LengthRequired);
-    }
 
     let now = Instant::now();
     let mut sender = Sender {
         shared,
         peer,
-        transfer_id,
+        transfer_id: crate::identity::random_id(),
         source: Source::spawn(&shared.threads, envelope, content, permit),
         window: Window::default(),
         digest: None,
@@ -107,8 +104,7 @@ fn into_io(error: FrameError) -> io::Error {
 struct Sender<'a> {
     shared: &'a TransportState,
     peer: &'a Peer,
-    /// `None` if the receiver cannot resume transfers.
-    transfer_id: Option<u64>,
+    transfer_id: u64,
     source: Source,
     window: Window,
     /// Set when the content has been read to its end.
@@ -143,11 +139,10 @@ impl Sender<'_> {
             let was_open = opened.is_ok();
             let Err(end) = opened.and_then(|()| self.stream(&mut connection.link));
             drop(connection);
-            let (cause, transfer_id) = match (end, self.transfer_id) {
-                (LinkEnd::Accepted, _) => return Ok(()),
-                (LinkEnd::Failed(error), _) => return Err(error),
-                (LinkEnd::Broken(cause), None) => return Err(SnapshotSendError::Lost(cause)),
-                (LinkEnd::Broken(cause), Some(transfer_id)) => (cause, transfer_id),
+            let cause = match end {
+                LinkEnd::Accepted => return Ok(()),
+                LinkEnd::Failed(error) => return Err(error),
+                LinkEnd::Broken(cause) => cause,
             };
 
             if self.last_progress > broken_at {
@@ -162,14 +157,14 @@ impl Sender<'_> {
             log::debug!("the connection of the snapshot to {} broke: {cause}", self.peer);
             let deadline = broken_at + options.snapshot_grace;
             connection = connector.reconnect(deadline, cause).map_err(SnapshotSendError::Lost)?;
-            opened = self.resume(&mut connection.link, transfer_id);
+            opened = self.resume(&mut connection.link);
         }
     }
 
     /// Asks the receiver how many bytes it has, and moves the window there.
-    fn resume(&mut self, link: &mut Link, transfer_id: u64) -> Result<(), LinkEnd> {
+    fn resume(&mut self, link: &mut Link) -> Result<(), LinkEnd> {
         self.last_reply = Instant::now();
-        self.write(link, Kind::SnapshotResume, &transfer_id.to_be_bytes(), &[])?;
+        self.write(link, Kind::SnapshotResume, &self.transfer_id.to_be_bytes(), &[])?;
         let deadline = Instant::now() + self.shared.options.idle_timeout;
         match link.replies.wait(&link.stream, deadline)? {
             (Kind::SnapshotReceived, head) => self.handle_reply(Kind::SnapshotReceived, &head)?,
@@ -215,8 +210,7 @@ impl Sender<'_> {
             }
         };
 
-        let head = if self.transfer_id.is_some() { &digest[..] } else { &[] };
-        self.write(link, Kind::SnapshotEnd, head, &[])?;
+        self.write(link, Kind::SnapshotEnd, &digest, &[])?;
         loop {
             self.poll_replies(link)?;
             self.wait_for_reply(link)?;
@@ -243,11 +237,7 @@ impl Sender<'_> {
         }
 
         let chunk = self.window.take(allowed);
-        self.write(link, Kind::SnapshotChunk, b"", &[&chunk])?;
-        if self.transfer_id.is_none() {
-            self.acknowledge(self.window.sent_offset())?; // no byte will be sent again
-        }
-        Ok(())
+        self.write(link, Kind::SnapshotChunk, b"", &[&chunk])
     }
 
     /// Waits a moment for the next piece of the content.
@@ -256,10 +246,8 @@ impl Sender<'_> {
             Ok(true) => Ok(()),
             Ok(false) => self.ping_if_due(link),
             Err(error) => {
-                if self.transfer_id.is_some() {
-                    // Without the refusal, the receiver would wait for another connection.
-                    refuse(&link.stream, &mut link.key, &Refusal::rejected(error.to_string()));
-                }
+                // Without the refusal, the receiver would wait for another connection.
+                refuse(&link.stream, &mut link.key, &Refusal::rejected(error.to_string()));
                 Err(LinkEnd::Failed(error))
             }
         }

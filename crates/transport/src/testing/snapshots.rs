@@ -108,8 +108,8 @@ fn every_snapshot_has_an_outcome<F: TransportFixture>(fixture: &mut F) {
     ];
     for (event, interrupt) in cases {
         let (sender, receiver) = connected_pair(fixture);
-        let to_stranger = sender.send_snapshot(UNKNOWN_MEMBER, 0, io::empty());
-        assert!(to_stranger.wait().is_err(), "a snapshot to an unknown peer succeeded");
+        let to_unknown = sender.send_snapshot(UNKNOWN_MEMBER, 0, io::empty());
+        assert!(to_unknown.wait().is_err(), "a snapshot to an unknown peer succeeded");
         let running = sender.send_snapshot(RECEIVER, SnapshotEnvelope::UNKNOWN_LEN, Endless);
         sender.wait_for("a call of `receive_snapshot`", || receiver.state().snapshots_begun > 0);
         interrupt(&*sender.transport, &*receiver.transport);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use oarlock_transport::{Identity, Lane, MemNetwork, SnapshotEnvelope, TcpOptions, Transport};
 
 use crate::common::content::{MIB, begin_random, random_bytes};
-use crate::common::{CLUSTER, Recorder, envelope, eventually, outcome, tcp_member, url};
+use crate::common::{CLUSTER, Recorder, envelope, outcome, tcp_member, url, wait_until};
 
 const RECEIVERS: [u64; 2] = [2, 3];
 const BYTES_PER_SECOND: u64 = 200_000;
@@ -80,7 +80,7 @@ fn the_lowest_bandwidth_delays_no_message_and_fires_no_timeout() {
 
     std::thread::sleep(2 * timeout);
     for (id, receiver, inbox, _) in &receivers {
-        eventually("a heartbeat", || {
+        wait_until("a heartbeat", || {
             sender.send(vec![envelope(*id, Lane::Message, vec![0; 1000])]);
             !inbox.heads(Lane::Message).is_empty()
         });

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use oarlock_transport::{Identity, MemNetwork, SnapshotSendError, TcpOptions, Transport};
 
 use crate::common::content::{MIB, UNKNOWN_LEN, begin_snapshot, blocked};
-use crate::common::{CLUSTER, Event, Load, Recorder, eventually, tcp_member, url};
+use crate::common::{CLUSTER, Event, Load, Recorder, tcp_member, url, wait_until};
 
 const READS_ONCE: Load = |len, content, stored| {
     stored.resize(len.min(4 * MIB as u64) as usize + 1, 0);
@@ -102,7 +102,7 @@ fn a_source_that_stays_open_may_time_out_after_its_content() {
     for pair in Pair::both(READS_EXACTLY) {
         // On a busy machine, the source's error may overtake the handler's answer.
         let content = || sevens(5).chain(Failing(io::ErrorKind::WouldBlock));
-        eventually("an accepted snapshot", || pair.send(5, content()).is_ok());
+        wait_until("an accepted snapshot", || pair.send(5, content()).is_ok());
     }
 }
 
@@ -126,7 +126,7 @@ fn a_handler_that_ignores_a_read_error_has_refused_the_snapshot() {
                 let stats = pair.receiver.stats().peers.remove(&1).unwrap_or_default();
                 (stats.snapshots_received, stats.snapshots_refused)
             };
-            eventually("the handler's return", || counts() != (0, 0));
+            wait_until("the handler's return", || counts() != (0, 0));
             assert_eq!(counts(), (0, 1), "O25");
         }
     }
@@ -153,7 +153,7 @@ fn assert_longer_source_is_refused(pair: &Pair, len: usize) -> bool {
 fn a_source_that_is_longer_than_announced_is_not_stored() {
     for len in [0, 5, MIB] {
         for pair in [Pair::over_tcp, Pair::in_memory] {
-            eventually("a refusal (O25)", || assert_longer_source_is_refused(&pair(), len));
+            wait_until("a refusal (O25)", || assert_longer_source_is_refused(&pair(), len));
         }
     }
 }

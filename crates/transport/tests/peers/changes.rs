@@ -16,7 +16,7 @@ use crate::common::raw::{
     ALIVE, ENVELOPE, FROM_DIALLER, Greeting, Key, REFUSAL, Raw, TO_DIALLER, WELCOME, frame, purpose,
 };
 use crate::common::{
-    BOUND, CLUSTER, Event, HOUR, NOWHERE, Recorder, envelope, eventually, tcp_member, url,
+    BOUND, CLUSTER, Event, HOUR, NOWHERE, Recorder, envelope, tcp_member, url, wait_until,
     with_growing_timeout, without_timeouts,
 };
 
@@ -46,7 +46,7 @@ fn a_peer_that_moves_while_it_is_being_dialled_is_followed() {
 /// Sends to member 2 until `inbox` has the `word` from both lanes.
 #[track_caller]
 fn deliver(from: &TcpTransport, inbox: &Recorder, word: &'static str) {
-    eventually(word, || {
+    wait_until(word, || {
         for lane in Lane::ALL {
             from.send(vec![envelope(2, lane, word)]);
         }
@@ -62,7 +62,7 @@ fn add_peer_keeps_the_old_connection_until_a_new_url_completes_a_handshake() {
     deliver(&one, &at_old, "before");
     *at_new.admit.lock() = Box::new(|_| Err(Refusal::Busy));
     one.add_peer(2, &[NOWHERE.into(), url(&other), url(&new)]).expect("good urls");
-    eventually("an attempt at each URL", || one.stats().peers[&2].connect_failures > 3);
+    wait_until("an attempt at each URL", || one.stats().peers[&2].connect_failures > 3);
     deliver(&one, &at_old, "M8: at the old URL");
 
     *at_new.admit.lock() = Box::new(|_| Ok(()));
@@ -78,7 +78,7 @@ fn update_peer_closes_a_connection_that_add_peer_has_kept() {
     deliver(&one, &inbox, "before");
     one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
     one.update_peer(2, &[NOWHERE.into()]).expect("known");
-    eventually("the end of the connection", || one.active_since(2).is_none());
+    wait_until("the end of the connection", || one.active_since(2).is_none());
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn add_peer_keeps_no_connection_to_a_url_that_only_the_peer_has_named() {
     one.add_unlisted_peer(2, &[url(&two)]).expect("a good url");
     deliver(&one, &inbox, "before");
     one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
-    eventually("the end of the connection", || one.active_since(2).is_none());
+    wait_until("the end of the connection", || one.active_since(2).is_none());
 }
 
 /// Blocks every caller until the test opens the gate.
@@ -123,7 +123,7 @@ fn a_peer_that_is_removed_while_it_shakes_hands_is_not_heard() {
         cluster: CLUSTER,
         from: 2,
         to: 1,
-        ..Greeting::default()
+        ..Greeting::of_member()
     };
     let mut two = Raw::greet(address, &hello);
     arrived.recv().expect("it is being judged");
@@ -153,7 +153,7 @@ fn a_peer_that_is_added_again_gets_nothing_from_its_old_queue() {
     let (two, inbox) = member(2);
     let proxy = Proxy::to(two.local_addrs()[0]);
     one.add_peer(2, &[proxy.url()]).expect("a good url");
-    eventually("both lanes", || one.stats().peers[&2].connects == 2);
+    wait_until("both lanes", || one.stats().peers[&2].connects == 2);
     proxy.stall(Way::There);
     let number = |number: u32| {
         let payloads = vec![vec![0; 256 << 10].into()];
@@ -163,13 +163,15 @@ fn a_peer_that_is_added_again_gets_nothing_from_its_old_queue() {
     one.send((0..100).map(number).collect());
     one.remove_peer(2);
     one.add_peer(2, &[url(&two)]).expect("a good url");
+
     // The old lane is cut. If it were still running, it would dial again and send the rest.
     proxy.heal();
     for next in 100..200 {
         one.send(vec![number(next)]);
         std::thread::sleep(Duration::from_millis(2));
     }
-    eventually("the last one", || {
+
+    wait_until("the last one", || {
         one.send(vec![envelope(2, Lane::Append, u32::MAX.to_be_bytes().to_vec())]);
         inbox.heads(Lane::Append).last().is_some_and(|head| head[..] == u32::MAX.to_be_bytes())
     });
@@ -204,7 +206,7 @@ fn the_connections_to_a_removed_peer_end() {
     for stream in &lanes {
         SlowAcceptor::welcome(stream);
     }
-    eventually("both lanes", || one.stats().peers[&2].connects == 2);
+    wait_until("both lanes", || one.stats().peers[&2].connects == 2);
     one.remove_peer(2);
     for mut stream in lanes {
         stream.set_read_timeout(Some(BOUND)).expect("a timeout");
@@ -225,15 +227,16 @@ fn a_new_connection_is_refused_while_the_handler_of_the_old_one_runs() {
         Ok(())
     });
     let (one, _) = member(1);
+
     one.add_peer(2, &[url(&two)]).expect("a good url");
-    eventually("the first call", || {
+    wait_until("the first call", || {
         one.send(vec![envelope(2, Lane::Message, "first")]);
         has_entered.try_recv().is_ok()
     });
     one.remove_peer(2);
     let (restarted, _) = member(1);
     restarted.add_peer(2, &[url(&two)]).expect("a good url");
-    eventually("the refusal", || {
+    wait_until("the refusal", || {
         assert!(restarted.active_since(2).is_none(), "the message lane is connected twice");
         restarted.stats().peers[&2].refused_us.contains_key("busy")
     });
@@ -256,7 +259,7 @@ fn new_urls_are_dialled_without_the_pause_after_a_failure() {
         let (one, first) = tcp_member(1, without_timeouts(TcpOptions::new()).backoff(HOUR, HOUR));
         let (closed, acceptor) = (ReservedPort::new(), SlowAcceptor::new());
         one.add_peer(2, &[format!("http://{}", closed.address)]).expect("a good url");
-        eventually("both attempts", || one.stats().peers[&2].connect_failures == 2);
+        wait_until("both attempts", || one.stats().peers[&2].connect_failures == 2);
         first.wait_unreachable(2);
         change(&one, 2, &[acceptor.url()]).expect("a good url");
         let _lanes = [acceptor.next(), acceptor.next()];
@@ -295,8 +298,9 @@ fn a_member_learns_of_its_removal_although_its_write_fails() {
         from: 2,
         to: 1,
         max_frame: 2 * LEN as u64,
-        ..Greeting::default()
+        ..Greeting::of_member()
     };
+
     with_growing_timeout(Duration::from_millis(80), |timeout| {
         let (one, first) =
             tcp_member(1, without_timeouts(TcpOptions::new()).write_timeout(timeout));

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use crate::common::content::{UNKNOWN_LEN, begin_snapshot};
 use crate::common::proxy::{Proxy, Way};
 use crate::common::{
-    BOUND, Event, HOUR, Outcome, Recorder, envelope, eventually, returns, tcp_member,
+    BOUND, Event, HOUR, Outcome, Recorder, envelope, returns, tcp_member, wait_until,
     without_timeouts,
 };
 
@@ -58,12 +58,12 @@ impl Pair {
     }
 
     fn connected(&self) {
-        eventually("connecting", || self.one.active_since(2).is_some());
+        wait_until("connecting", || self.one.active_since(2).is_some());
     }
 
     /// Sends a message until it arrives.
     fn gets_through(&self, what: &'static str) {
-        eventually(what, || {
+        wait_until(what, || {
             for lane in Lane::ALL {
                 self.one.send(vec![envelope(2, lane, what)]);
             }
@@ -117,7 +117,7 @@ fn send_while(
 
 /// The counters show that every envelope was sent or dropped.
 fn all_are_accounted_for(pair: &Pair, given: u64) {
-    eventually("accounting for all", || {
+    wait_until("accounting for all", || {
         let stats = pair.one.stats().peers[&2].clone();
         stats.sent_frames + stats.dropped == given
     });
@@ -131,7 +131,7 @@ fn through_cuts_what_arrives_is_in_order_and_nothing_twice() {
     let connects = || pair.one.stats().peers[&2].connects;
     let mut at_last_cut = 0;
     send_while(&pair, &mut rng, |_| {
-        eventually("a new connection", || connects() > at_last_cut);
+        wait_until("a new connection", || connects() > at_last_cut);
         at_last_cut = connects();
         pair.proxy.cut();
     });
@@ -153,7 +153,7 @@ fn a_flipped_bit_ends_the_connection_and_never_reaches_the_handler() {
             pair.proxy.flip(Way::There, rng.usize(0..60_000));
         }
     });
-    eventually("all has flipped", || {
+    wait_until("all has flipped", || {
         pair.one.send(vec![envelope(2, Lane::Append, vec![0; 5000])]);
         pair.proxy.has_flipped()
     });
@@ -169,7 +169,7 @@ fn a_flipped_bit_on_the_way_back_is_noticed_too() {
     let pair = Pair::new(&options());
     pair.proxy.flip(Way::Back, 5);
     pair.first.wait_unreachable(2);
-    eventually("counting", || pair.one.stats().faults.values().sum::<u64>() > 0);
+    wait_until("counting", || pair.one.stats().faults.values().sum::<u64>() > 0);
     pair.gets_through("the end");
 }
 
@@ -177,11 +177,11 @@ fn a_flipped_bit_on_the_way_back_is_noticed_too() {
 #[test]
 fn a_half_open_connection_is_given_up_by_both_sides() {
     let pair = Pair::new(&options());
-    eventually("both lanes", || pair.two.stats().admitted == 2);
+    wait_until("both lanes", || pair.two.stats().admitted == 2);
     pair.proxy.swallow(&[Way::There, Way::Back]);
     pair.first.wait_unreachable(2);
-    eventually("the dialler gives up", || pair.one.active_since(2).is_none());
-    eventually("the acceptor gives up", || pair.two.stats().admitted == 0);
+    wait_until("the dialler gives up", || pair.one.active_since(2).is_none());
+    wait_until("the acceptor gives up", || pair.two.stats().admitted == 0);
     pair.proxy.heal();
     pair.gets_through("after it");
 }
@@ -193,7 +193,7 @@ fn silence_one_way_is_noticed_by_the_dialler_either_way() {
         let pair = Pair::new(&options());
         pair.proxy.swallow(&[way]);
         pair.first.wait_unreachable(2);
-        eventually("giving up", || pair.one.active_since(2).is_none());
+        wait_until("giving up", || pair.one.active_since(2).is_none());
         pair.proxy.heal();
         pair.gets_through("after it");
     }
@@ -210,14 +210,14 @@ fn a_blocked_write_ends_when_the_keepalives_stop() {
 
     let payloads = vec![Bytes::from(vec![1; 12 << 20])]; // more than the sockets hold
     pair.one.send(vec![Envelope { payloads, ..envelope(2, Lane::Append, "bulk") }]);
-    eventually("giving up the dead connection (O54)", || dropped() > before);
+    wait_until("giving up the dead connection (O54)", || dropped() > before);
 }
 
 /// A frame that takes longer than the idle timeout does not count as silence, on either side.
 #[test]
 fn a_slow_link_is_not_a_dead_one() {
     let pair = Pair::new(&options().idle_timeout(LONG_IDLE).write_timeout(BOUND));
-    eventually("both lanes", || pair.one.stats().peers[&2].connects == 2);
+    wait_until("both lanes", || pair.one.stats().peers[&2].connects == 2);
     pair.proxy.rate(256 << 10);
     pair.proxy.delay(Duration::from_millis(1));
     let start = Instant::now();
@@ -239,7 +239,7 @@ fn a_receiver_that_reads_no_more_costs_no_more_than_a_queue() {
     const BATCH: usize = 10;
     let flood = |options: TcpOptions| {
         let pair = Pair::new(&options.queue(64, 1 << 20).max_frame(64 << 10));
-        eventually("both lanes", || pair.one.stats().peers[&2].connects >= 2);
+        wait_until("both lanes", || pair.one.stats().peers[&2].connects >= 2);
         pair.proxy.stall(Way::There);
         let pair = returns("sending", move || {
             let payload = Bytes::from(vec![1; 60 << 10]);
@@ -255,6 +255,7 @@ fn a_receiver_that_reads_no_more_costs_no_more_than_a_queue() {
         assert!(pair.one.stats().peers[&2].dropped > SENT / 2);
         pair
     };
+
     flood(without_timeouts(options())).proxy.heal(); // here a `send` that waited for the socket would hang
     let pair = flood(options().write_timeout(IDLE / 5));
     all_are_accounted_for(&pair, SENT);
@@ -267,16 +268,17 @@ fn a_receiver_that_reads_no_more_costs_no_more_than_a_queue() {
 #[test]
 fn appends_behind_a_gap_are_not_sent() {
     let pair = Pair::new(&without_timeouts(options()));
-    eventually("both lanes", || pair.two.stats().admitted == 2);
+    wait_until("both lanes", || pair.two.stats().admitted == 2);
     pair.proxy.stall(Way::There);
     let append = |number: u32| Envelope {
         payloads: vec![Bytes::from(vec![1; 64 << 10])],
         ..envelope(2, Lane::Append, number.to_be_bytes().to_vec())
     };
+
     pair.one.send((0..400).map(append).collect());
     let forward = envelope(2, Lane::Append, "forward");
     pair.one.send(vec![Envelope { shed: Shed::Last, ..forward }]);
-    eventually("sending some", || pair.one.stats().peers[&2].sent_frames > 0);
+    wait_until("sending some", || pair.one.stats().peers[&2].sent_frames > 0);
     pair.proxy.heal();
     pair.gets_through("after it");
     let heads = pair.second.heads(Lane::Append);
@@ -292,7 +294,7 @@ struct Endless(Arc<AtomicU64>);
 
 impl Endless {
     fn wait_until_partly_read(&self, running: &Outcome) {
-        eventually("sending some of it", || {
+        wait_until("sending some of it", || {
             running.assert_pending();
             self.0.load(Ordering::Relaxed) > 64
         });
@@ -339,14 +341,14 @@ fn a_snapshot_torn_or_damaged_on_its_way_is_not_accepted_and_the_next_one_is() {
         pair.proxy.flip(Way::There, after);
         let result = pair.begin_snapshot(3 << 20, Cursor::new(vec![9; 3 << 20])).get();
         // The transfer may have resumed, or the bit may have been on a lane's connection.
-        eventually("the damage is noticed", || result.is_err() || repairs() > before);
+        wait_until("the damage is noticed", || result.is_err() || repairs() > before);
         assert!(pair.proxy.has_flipped(), "after {after}: {result:?}");
         assert_only_whole_snapshots_arrive(&pair);
     }
 }
 
 fn assert_only_whole_snapshots_arrive(pair: &Pair) {
-    eventually("one that is whole", || {
+    wait_until("one that is whole", || {
         pair.begin_snapshot(3 << 20, Cursor::new(vec![9; 3 << 20])).get().is_ok()
     });
     let whole = |event: &Event| match event {
@@ -366,7 +368,7 @@ fn a_receiver_that_vanishes_under_a_snapshot_is_noticed_soon() {
     pair.proxy.swallow(&[Way::There, Way::Back]);
     let result = running.get();
     assert!(matches!(result, Err(SnapshotSendError::Lost(_))), "{result:?}");
-    eventually("the receiver notices", || broken_snapshots(&pair) == 1);
+    wait_until("the receiver notices", || broken_snapshots(&pair) == 1);
     pair.proxy.heal();
 
     // The same at the end, when everything is sent and only the answer is missing.
@@ -414,7 +416,7 @@ fn a_sender_that_only_pings_is_given_up() {
     let pair = Pair::new(&options().snapshot_timeout(IDLE));
     let result = pair.begin_snapshot(3 << 20, SlowSecondRead(0).take(3 << 20)).get();
     assert!(result.is_err(), "it took four times as long as it may");
-    eventually("the receiver gives up", || broken_snapshots(&pair) == 1);
+    wait_until("the receiver gives up", || broken_snapshots(&pair) == 1);
     assert!(pair.two.stats().faults.contains_key("timeout"));
 }
 
@@ -444,6 +446,6 @@ fn heartbeats_pass_a_full_append_lane_over_a_slow_network() {
         let heartbeat = envelope(2, Lane::Message, vec![number]);
         pair.one.send(vec![Envelope { shed: Shed::First, ..heartbeat }]);
     }
-    eventually("all heartbeats", || pair.second.heads(Lane::Message).len() == HEARTBEATS);
+    wait_until("all heartbeats", || pair.second.heads(Lane::Message).len() == HEARTBEATS);
     assert!(pair.second.heads(Lane::Append).len() < APPENDS, "the bulk took its time");
 }

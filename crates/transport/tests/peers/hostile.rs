@@ -12,7 +12,7 @@ use crate::common::raw::{
     ENVELOPE, Greeting, HELLO, Key, PING, PREFACE, REFUSAL, Raw, RefusalRecord, SNAPSHOT_ACCEPTED,
     SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_START, TO_DIALLER, WELCOME, code, field, frame, purpose,
 };
-use crate::common::{CLUSTER, Event, HOUR, Recorder, eventually, tcp_member};
+use crate::common::{CLUSTER, Event, HOUR, Recorder, tcp_member, wait_until};
 
 // The documented limits.
 const MAX_HELLO: usize = 4 << 10;
@@ -28,9 +28,9 @@ fn listening_member(options: TcpOptions) -> (TcpTransport, Arc<Recorder>, Socket
     (transport, handler, address)
 }
 
-/// The hello of member 2 to member 1, without the abilities that came after preview 1.
+/// The hello of member 2 to member 1.
 fn hello(purpose: u32) -> Greeting {
-    Greeting { purpose, cluster: CLUSTER, from: 2, to: 1, nonce: 77, ..Greeting::default() }
+    Greeting { purpose, cluster: CLUSTER, from: 2, to: 1, nonce: 77, ..Greeting::of_member() }
 }
 
 fn refusal(code: u32, a: u64, b: u64) -> RefusalRecord {
@@ -38,7 +38,7 @@ fn refusal(code: u32, a: u64, b: u64) -> RefusalRecord {
 }
 
 fn counted(transport: &TcpTransport, label: &'static str, count: u64) {
-    eventually(label, || transport.stats().faults.get(label) == Some(&count));
+    wait_until(label, || transport.stats().faults.get(label) == Some(&count));
 }
 
 /// A machine that dies in the middle of a large frame is noticed as soon as one that dies between two frames.
@@ -127,6 +127,7 @@ fn strangers_are_counted_and_http_gets_a_sentence() {
     raw.stream.read_to_string(&mut answer).expect("an answer");
     assert!(answer.starts_with("HTTP/1.1 400 ") && answer.ends_with("not HTTP\n"), "{answer}");
     assert!(answer.contains("\r\nContent-Length: ") && answer.contains("_etcd-client"), "{answer}");
+
     counted(&one, "http", 1);
     let mut raw = Raw::connect(address);
     let tls_hello = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
@@ -134,6 +135,7 @@ fn strangers_are_counted_and_http_gets_a_sentence() {
     raw.assert_ended();
     counted(&one, "tls", 1);
     let mut raw = Raw::connect(address);
+
     raw.write(b"EHLO example.org\r\n");
     raw.assert_ended();
     counted(&one, "garbage", 1);
@@ -157,7 +159,7 @@ fn slow_handshakes_time_out() {
     });
     assert!(dripped.count() < 500, "still listening after ten seconds");
     counted(&one, "timeout", 1);
-    eventually("the place is free again", || one.stats().half_open == 0);
+    wait_until("the place is free again", || one.stats().half_open == 0);
 }
 
 /// One address gets half of the places. Its next connection is refused, or replaces one that was idle for a while.
@@ -167,13 +169,13 @@ fn half_open_connections_are_few_and_keep_nobody_out() {
     let (one, _, address) = listening_member(options);
 
     let mut idle: Vec<Raw> = (0..100).map(|_| Raw::connect(address)).collect();
-    eventually("all are accepted", || one.stats().accepted == 100);
-    eventually("one is refused", || one.stats().refused.contains_key("busy"));
+    wait_until("all are accepted", || one.stats().accepted == 100);
+    wait_until("one is refused", || one.stats().refused.contains_key("busy"));
     assert!(one.stats().half_open <= 3, "{:?}", one.stats());
 
     // Which ones have got a place depends on how long the others took to arrive.
     let busy = (REFUSAL, Some(refusal(code::BUSY, 0, 0)));
-    eventually("a refused dialler is told", || {
+    wait_until("a refused dialler is told", || {
         let answered = idle.iter_mut().filter(|raw| raw.has_input());
         let mut answers = answered.filter_map(|raw| raw.read_answer().ok());
         answers.any(|(kind, head)| (kind, prost::Message::decode(&head[..]).ok()) == busy)
@@ -183,7 +185,7 @@ fn half_open_connections_are_few_and_keep_nobody_out() {
     Raw::admitted(address, &hello(purpose::MESSAGE));
 
     drop(idle);
-    eventually("all places are free again", || one.stats().half_open == 0);
+    wait_until("all places are free again", || one.stats().half_open == 0);
 }
 
 /// Each case is one faulty frame on an admitted connection.
@@ -260,6 +262,7 @@ fn noise_does_no_harm() {
     let seed = fastrand::u64(..);
     let mut rng = fastrand::Rng::with_seed(seed);
     let (one, handler, address) = listening_member(TcpOptions::new());
+
     for round in 0..60 {
         let noise: Vec<u8> = (0..rng.usize(1..3000)).map(|_| rng.u8(..)).collect();
         let mut raw = match round % 3 {
@@ -275,13 +278,14 @@ fn noise_does_no_harm() {
         let _ = raw.stream.shutdown(std::net::Shutdown::Write);
         let _ = raw.stream.read_to_end(&mut Vec::new());
     }
+
     let mut raw = Raw::admitted(address, &hello(purpose::MESSAGE));
     raw.send(ENVELOPE, b"still here", &[]);
     handler.wait("the envelope after the noise", |events| {
         events.iter().any(|event| matches!(event, Event::Received { .. }))
     });
     assert_eq!(handler.heads(Lane::Message), ["still here"], "seed {seed}");
-    eventually("the connections are gone", || one.stats().half_open == 0);
+    wait_until("the connections are gone", || one.stats().half_open == 0);
 }
 
 #[test]
@@ -316,19 +320,27 @@ fn a_peer_that_falls_silent_is_let_go() {
 
 #[test]
 fn malformed_snapshots_are_not_accepted() {
-    let (one, handler, address) = listening_member(TcpOptions::new());
+    // Without a grace time, a snapshot ends with its connection.
+    let (one, handler, address) =
+        listening_member(TcpOptions::new().snapshot_grace(Duration::ZERO));
     let lying = |write: &dyn Fn(&mut Raw)| {
         let mut raw = Raw::admitted(address, &hello(purpose::SNAPSHOT));
         write(&mut raw);
         assert_eq!(raw.refusal().code, code::PROTOCOL);
     };
-    let start = |raw: &mut Raw, len: u64| raw.send(SNAPSHOT_START, b"meta", &[&len.to_be_bytes()]);
+    let transfer_id = 7u64.to_be_bytes();
+    let start = |raw: &mut Raw, len: u64| {
+        raw.send(SNAPSHOT_START, b"meta", &[&[len.to_be_bytes(), transfer_id].concat()]);
+    };
+    let digest = [&5u64.to_be_bytes()[..], &crc32fast::hash(b"five.").to_be_bytes()].concat();
+
     lying(&|raw| raw.send(SNAPSHOT_CHUNK, b"", &[b"no start"]));
     lying(&|raw| raw.send(SNAPSHOT_START, b"meta", &[b"no length"]));
+    lying(&|raw| raw.send(SNAPSHOT_START, b"no transfer id", &[&5u64.to_be_bytes()]));
     lying(&|raw| {
         start(raw, 10);
         raw.send(SNAPSHOT_CHUNK, b"", &[b"five."]);
-        raw.send(SNAPSHOT_END, b"", &[]);
+        raw.send(SNAPSHOT_END, &digest, &[]);
     });
     lying(&|raw| {
         start(raw, 3);
@@ -338,12 +350,16 @@ fn malformed_snapshots_are_not_accepted() {
         start(raw, 5);
         raw.send(SNAPSHOT_CHUNK, b"", &[b""]);
     });
-    lying(&|raw| {
-        start(raw, 5);
-        let mut chunk = frame(&mut raw.send, SNAPSHOT_CHUNK, b"", &[b"five."]);
-        *chunk.last_mut().expect("bytes") ^= 1;
-        raw.write(&chunk);
-    });
+
+    // A damaged chunk gets no refusal, because the sender would take that for the answer.
+    let mut raw = Raw::admitted(address, &hello(purpose::SNAPSHOT));
+    start(&mut raw, 5);
+    let mut chunk = frame(&mut raw.send, SNAPSHOT_CHUNK, b"", &[b"five."]);
+    *chunk.last_mut().expect("bytes") ^= 1;
+    raw.write(&chunk);
+    counted(&one, "checksum", 1);
+    wait_until("the fourth failure", || one.stats().peers[&2].snapshots_refused == 4);
+
     // If the sender has gone, there is no answer.
     let mut raw = Raw::admitted(address, &hello(purpose::SNAPSHOT));
     start(&mut raw, u64::MAX);
@@ -353,13 +369,13 @@ fn malformed_snapshots_are_not_accepted() {
         events.iter().filter(|event| matches!(event, Event::BrokenSnapshot { .. })).count() == 5
     });
     assert!(!handler.events().iter().any(|event| matches!(event, Event::Snapshot { .. })));
-    eventually("counting", || one.stats().peers[&2].snapshots_refused == 5);
+    wait_until("counting", || one.stats().peers[&2].snapshots_refused == 5);
 
     let mut raw = Raw::admitted(address, &hello(purpose::SNAPSHOT));
     start(&mut raw, 5);
     raw.send(SNAPSHOT_CHUNK, b"", &[b"five."]);
-    raw.send(SNAPSHOT_END, b"", &[]);
-    assert_eq!(raw.read().expect("a verdict").0, SNAPSHOT_ACCEPTED);
+    raw.send(SNAPSHOT_END, &digest, &[]);
+    assert_eq!(raw.next_answer().0, SNAPSHOT_ACCEPTED);
     let whole =
         Event::Snapshot { from: 2, head: Bytes::from_static(b"meta"), content: b"five.".to_vec() };
     assert!(handler.events().contains(&whole));
@@ -393,7 +409,7 @@ fn admitted_connections_are_bounded_however_many_ids_say_hello() {
     again.send(ENVELOPE, b"again", &[]);
     handler.wait_received(1);
     drop((held, again));
-    eventually("they are given back", || one.stats().admitted == 0);
+    wait_until("they are given back", || one.stats().admitted == 0);
     Raw::admitted(address, &from(9));
 }
 

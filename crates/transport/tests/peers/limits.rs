@@ -13,11 +13,12 @@ use oarlock_transport::{
 use parking_lot::Mutex;
 
 use crate::common::acceptor::SlowAcceptor;
+use crate::common::content::begin_random;
 use crate::common::port::ReservedPort;
 use crate::common::raw::{Greeting, Key, PREFACE, Raw, WELCOME, frame, purpose};
 use crate::common::{
-    CLUSTER, Event, HOUR, NOWHERE, Recorder, STRANGER, assert_threads_end, envelope, eventually,
-    outcome, stopped, tcp_member, url, without_timeouts,
+    CLUSTER, Event, HOUR, NOWHERE, Recorder, STRANGER, assert_threads_end, envelope, outcome,
+    stopped, tcp_member, url, wait_until, without_timeouts,
 };
 
 fn started(transport: TcpTransport) -> (TcpTransport, Arc<Recorder>) {
@@ -41,8 +42,8 @@ fn the_receivers_limits_hold_for_the_sender() {
     first.wait_unreachable(2);
     let lens: Vec<usize> = second.heads(Lane::Append).iter().map(Bytes::len).collect();
     assert_eq!(lens, [MAX_FRAME, 1, 2]);
-    eventually("both lanes are connected", || one.stats().peers[&2].connects == 2);
-    eventually("the sender counts, after its write", || one.stats().peers[&2].sent_frames >= 3);
+    wait_until("both lanes are connected", || one.stats().peers[&2].connects == 2);
+    wait_until("the sender counts, after its write", || one.stats().peers[&2].sent_frames >= 3);
     let stats = one.stats().peers[&2].clone();
     assert_eq!((stats.dropped, stats.sent_frames), (2, 3), "{stats:?}");
     assert!(two.stats().faults.is_empty());
@@ -57,11 +58,11 @@ fn a_larger_frame_needs_a_member_and_the_permits_for_its_size() {
         let (sender, _) = tcp_member(id, options.clone());
         let (receiver, inbox) = tcp_member(2, options.clone().max_admitted(permits));
         sender.add_peer(2, &[url(&receiver)]).expect("a good peer");
-        eventually("both lanes are connected", || receiver.stats().admitted == 2);
+        wait_until("both lanes are connected", || receiver.stats().admitted == 2);
         let large = || envelope(2, Lane::Append, vec![1; 4 * MAX_FRAME]);
         sender.send(vec![large(), large()]);
         let have_arrived = || inbox.heads(Lane::Append).len() == 2;
-        eventually("the frames or their refusal", || {
+        wait_until("the frames or their refusal", || {
             have_arrived() || receiver.stats().faults.contains_key("oversize")
         });
         assert_eq!(have_arrived(), arrives, "C10: from {id}, with {permits} permits");
@@ -106,7 +107,7 @@ fn connections_that_end_at_once_are_not_made_in_a_storm() {
                 cluster: CLUSTER,
                 from: 2,
                 to: 1,
-                ..Greeting::default()
+                ..Greeting::of_member()
             };
             let head = prost::Message::encode_to_vec(&greeting);
             let welcome = frame(&mut Key::GREETING.clone(), WELCOME, &head, &[]);
@@ -121,7 +122,7 @@ fn connections_that_end_at_once_are_not_made_in_a_storm() {
     handler.wait_unreachable(2);
 
     // One of the two lanes has then paused seven times, each for at least half of the doubling value.
-    eventually("16 connections", || count.load(Ordering::Relaxed) >= 16);
+    wait_until("16 connections", || count.load(Ordering::Relaxed) >= 16);
     let least = Duration::from_millis(20 + 40 + 80 + 160 + 320 + 500 + 500) / 2;
     assert!(start.elapsed() >= least, "16 connections in {:?}", start.elapsed());
     one.stop();
@@ -143,7 +144,7 @@ fn stop_does_not_wait_for_a_handler_that_does_not_return() {
     });
     one.add_peer(2, &[url(&two)]).expect("a good peer");
     one.send(vec![envelope(2, Lane::Message, "stuck")]);
-    eventually("the handler's turn", || entered.load(Ordering::SeqCst) == 1);
+    wait_until("the handler's turn", || entered.load(Ordering::SeqCst) == 1);
     let _two = stopped(two);
     drop(held);
 }
@@ -207,7 +208,7 @@ fn envelopes_that_a_pause_or_a_stop_drops_are_counted() {
     send_two();
     assert_eq!(dropped(), 2, "these wait for the connection");
     one.stop();
-    eventually("the count of the queued envelopes", || dropped() == 4);
+    wait_until("the count of the queued envelopes", || dropped() == 4);
     send_two();
     assert_eq!(dropped(), 6, "after the stop");
 }
@@ -229,10 +230,32 @@ fn the_largest_hello_and_the_largest_head_of_a_snapshot_arrive() {
     assert!(events.contains(&snapshot), "the head is not intact");
 }
 
+/// Without its hello, a peer could not tell that this member has lost its data (M1).
+#[test]
+fn a_hello_beyond_the_limit_fails_the_handshake_on_either_side() {
+    for is_dialler in [true, false] {
+        let (one, first) = tcp_member(1, without_timeouts(TcpOptions::new()));
+        let (two, second) = tcp_member(2, without_timeouts(TcpOptions::new()));
+        let (long, other) = if is_dialler { (&first, &second) } else { (&second, &first) };
+        *long.hello.lock() = Some(vec![1; (4 << 10) + 1].into());
+        one.add_peer(2, &[url(&two)]).expect("a good url");
+
+        let (done, outcome) = outcome();
+        one.send_snapshot(SnapshotEnvelope::new(2, "meta", 0), Box::new(std::io::empty()), done);
+        let reason = outcome.get().expect_err("the hello cannot be sent (M1)").to_string();
+        assert!(reason.contains("4097 bytes") && reason.contains("`Handler::hello`"), "{reason}");
+        let events = other.events();
+        assert!(!events.iter().any(|event| matches!(event, Event::Admitted(_))), "{events:?}");
+
+        *long.hello.lock() = None;
+        wait_until("the handshake", || one.active_since(2).is_some());
+    }
+}
+
 /// A busy machine may miss the half second of a stop, so one success proves the rule.
 #[test]
 fn a_stop_sends_what_was_waiting_for_the_connection() {
-    eventually("the delivery of the last words", || {
+    wait_until("the delivery of the last words", || {
         let (one, _) = tcp_member(1, without_timeouts(TcpOptions::new()));
         let (two, second) = tcp_member(2, without_timeouts(TcpOptions::new()));
         let handshakes = second.admit.lock();
@@ -240,7 +263,7 @@ fn a_stop_sends_what_was_waiting_for_the_connection() {
         one.send(vec![envelope(2, Lane::Message, "last words")]);
         std::thread::scope(|scope| {
             scope.spawn(|| one.stop());
-            eventually("the stop, which drops new envelopes", || {
+            wait_until("the stop, which drops new envelopes", || {
                 one.send(vec![envelope(2, Lane::Append, "too late")]);
                 one.stats().peers[&2].dropped > 0
             });
@@ -256,6 +279,27 @@ fn a_stop_ends_the_pause_between_two_attempts() {
     let (one, first) = tcp_member(1, TcpOptions::new().backoff(HOUR, HOUR));
     let closed = ReservedPort::new();
     one.add_peer(2, &[format!("http://{}", closed.address)]).expect("a good url");
-    eventually("both attempts", || one.stats().peers[&2].connect_failures >= 2);
+    wait_until("both attempts", || one.stats().peers[&2].connect_failures >= 2);
     assert_threads_end(stopped(one), &first);
+}
+
+#[test]
+fn the_longest_duration_stands_for_no_timeout() {
+    const NEVER: Duration = Duration::MAX;
+    let options = TcpOptions::new()
+        .handshake_timeout(NEVER)
+        .idle_timeout(NEVER)
+        .write_timeout(NEVER)
+        .snapshot_timeout(NEVER)
+        .backoff(NEVER, NEVER);
+    let (one, _) = tcp_member(1, options.clone());
+    let (two, receiver) = tcp_member(2, options);
+    *receiver.members.lock() = Some(Bytes::new());
+    two.add_peer(1, &[url(&one)]).expect("a peer");
+    one.add_peer(2, &[url(&two)]).expect("a peer");
+
+    one.send(vec![envelope(2, Lane::Append, "head")]);
+    receiver.wait_received(1);
+    begin_random(&one, 100).get().expect("the snapshot arrives");
+    assert!(one.round_trip(2, NEVER).is_some());
 }

@@ -10,6 +10,7 @@ mod hostile;
 mod limits;
 mod mem;
 mod queries;
+mod releases;
 mod resume;
 mod reverse;
 mod snapshot;

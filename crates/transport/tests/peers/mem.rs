@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::common::{
-    CLUSTER, Event, Recorder, assert_threads_end, envelope, eventually, outcome, stopped,
+    CLUSTER, Event, Recorder, assert_threads_end, envelope, outcome, stopped, wait_until,
 };
 use assert_matches::assert_matches;
 use bytes::Bytes;
@@ -50,6 +50,7 @@ fn order_is_kept_per_lane_under_random_delay() {
     one.send(numbered(2, Lane::Message, PER_LANE));
     one.send(numbered(2, Lane::Append, PER_LANE));
     inbox.wait_received(2 * PER_LANE as usize);
+
     for lane in Lane::ALL {
         assert_eq!(
             numbers(&inbox.heads(lane)),
@@ -57,6 +58,7 @@ fn order_is_kept_per_lane_under_random_delay() {
             "seed {SEED}, {lane:?}"
         );
     }
+
     let stats = one.stats().peers[&2].clone();
     assert_eq!(
         (stats.sent_frames, stats.sent_bytes, stats.dropped),
@@ -79,7 +81,7 @@ fn loss_duplication_and_reordering_happen_and_repeat_with_the_seed() {
         one.send(numbered(2, Lane::Append, 1));
 
         // Waits long enough for delayed envelopes. The last one of the message lane is among the drawn ones.
-        eventually("all that is under way arrives", || {
+        wait_until("all that is under way arrives", || {
             let before = inbox.events().len();
             std::thread::sleep(Duration::from_millis(60));
             inbox.events().len() == before && !inbox.heads(Lane::Append).is_empty()
@@ -142,7 +144,7 @@ fn handshakes_are_judged_both_ways() {
     let network = MemNetwork::new(SEED);
     let (one, first) = member(&network, 1, &[2]);
     let (_two, second) = member(&network, 2, &[1]);
-    eventually("the peers connect unasked", || one.active_since(2).is_some());
+    wait_until("the peers connect unasked", || one.active_since(2).is_some());
     let seen = second
         .wait("admission", |events| events.iter().any(|event| matches!(event, Event::Admitted(_))));
     let Some(Event::Admitted(info)) = seen.first() else { panic!("{seen:?}") };
@@ -207,7 +209,7 @@ fn pause_drops_both_ways_and_resume_ends_it() {
     one.pause();
     one.send(vec![envelope(2, Lane::Message, "lost")]);
     two.send(vec![envelope(1, Lane::Message, "lost")]);
-    eventually("the message is dropped on arrival", || one.stats().peers[&2].dropped_received == 1);
+    wait_until("the message is dropped on arrival", || one.stats().peers[&2].dropped_received == 1);
     one.resume();
     one.send(vec![envelope(2, Lane::Message, "kept")]);
     two.send(vec![envelope(1, Lane::Message, "kept")]);
@@ -304,13 +306,15 @@ fn stop_is_idempotent_bounded_and_resolves_snapshots() {
     let (_two, second) = member(&network, 2, &[]);
     let (done, first) = outcome();
     let given = Arc::new(AtomicU64::new(0));
+
     one.send_snapshot(snapshot(2, u64::MAX), Box::new(Endless(Arc::clone(&given))), done);
-    eventually("some of it is read", || given.load(Ordering::Relaxed) > 0);
+    wait_until("some of it is read", || given.load(Ordering::Relaxed) > 0);
     let (done, busy) = outcome();
     one.send_snapshot(snapshot(2, 1), Box::new(io::empty()), done);
     assert_matches!(busy.get(), Err(SnapshotSendError::Busy));
     let one = stopped(stopped(one));
     assert_matches!(first.get(), Err(SnapshotSendError::Stopped));
+
     second.wait("the broken snapshot", |events| {
         events.iter().any(|event| matches!(event, Event::BrokenSnapshot { .. }))
     });

@@ -12,7 +12,7 @@ use oarlock_transport::{
 };
 use parking_lot::Mutex;
 
-use crate::common::{BOUND, CLUSTER, NOWHERE, eventually, url, with_growing_timeout};
+use crate::common::{BOUND, CLUSTER, NOWHERE, url, wait_until, with_growing_timeout};
 
 /// Answers a query with its payload, once the gate is unlocked.
 #[derive(Default)]
@@ -62,7 +62,8 @@ fn echo(options: TcpOptions) -> (TcpTransport, Arc<Echo>) {
 fn the_largest_question_arrives_and_the_first_answer_counts() {
     let (one, _) = echo(TcpOptions::new());
     let payload = Bytes::from(vec![7; (32 << 10) - "echo".len()]);
-    let answer = query(&[url(&one), NOWHERE.into()], "echo", payload.clone(), BOUND);
+    let answer =
+        query(&TcpOptions::new(), &[url(&one), NOWHERE.into()], "echo", payload.clone(), BOUND);
     assert!(answer.expect("an answer") == payload);
 }
 
@@ -72,7 +73,9 @@ fn a_silent_url_leaves_time_for_the_next() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
     let urls = [format!("http://{}", silent.local_addr().expect("bound")), url(&one)];
     with_growing_timeout(Duration::from_millis(200), |timeout| {
-        query(&urls, "echo", Bytes::new(), timeout).map(drop).map_err(|error| error.to_string())
+        query(&TcpOptions::new(), &urls, "echo", Bytes::new(), timeout)
+            .map(drop)
+            .map_err(|error| error.to_string())
     });
 }
 
@@ -81,7 +84,7 @@ fn the_last_url_gets_all_the_time_that_is_left() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
     let urls = [NOWHERE.into(), format!("http://{}", silent.local_addr().expect("bound"))];
     let (start, timeout) = (Instant::now(), Duration::from_millis(200));
-    query(&urls, "echo", Bytes::new(), timeout).expect_err("nobody answers");
+    query(&TcpOptions::new(), &urls, "echo", Bytes::new(), timeout).expect_err("nobody answers");
     assert!(start.elapsed() > timeout / 2, "given up after {:?}", start.elapsed());
 }
 
@@ -89,9 +92,10 @@ fn the_last_url_gets_all_the_time_that_is_left() {
 fn a_query_beyond_the_limit_is_refused_and_a_waiting_one_is_not_half_open() {
     let (one, handler) = echo(TcpOptions::new().max_queries(1));
     let closed = handler.gate.lock();
-    let queries = [url(&one), url(&one)]
-        .map(|url| std::thread::spawn(move || query(&[url], "echo", Bytes::new(), BOUND)));
-    eventually("the refusal", || queries.iter().any(|query| query.is_finished()));
+    let queries = [url(&one), url(&one)].map(|url| {
+        std::thread::spawn(move || query(&TcpOptions::new(), &[url], "echo", Bytes::new(), BOUND))
+    });
+    wait_until("the refusal", || queries.iter().any(|query| query.is_finished()));
     assert_eq!(one.stats().half_open, 0);
     drop(closed);
     let mut results = queries.map(|query| query.join().expect("no panic"));

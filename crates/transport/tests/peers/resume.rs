@@ -14,7 +14,7 @@ use crate::common::content::{
     MIB, UNKNOWN_LEN, begin_random, begin_snapshot, blocked, random_bytes,
 };
 use crate::common::proxy::{Proxy, Way};
-use crate::common::{NOWHERE, Outcome, Recorder, eventually, tcp_member, url};
+use crate::common::{NOWHERE, Outcome, Recorder, tcp_member, url, wait_until};
 
 /// Longer than any test waits. A test with such timeouts passes only if nothing waits for them.
 const NEVER: Duration = Duration::from_secs(600);
@@ -41,7 +41,7 @@ impl Pair {
             (tcp_member(1, options.clone()), tcp_member(2, options.clone()));
         let proxy = Proxy::to(receiver.local_addrs()[0]);
         sender.add_peer(2, &[proxy.url()]).expect("a good url");
-        eventually("both lanes", || sender.stats().peers[&2].connects == 2);
+        wait_until("both lanes", || sender.stats().peers[&2].connects == 2);
         Self { sender, receiver, inbox, proxy }
     }
 
@@ -63,7 +63,7 @@ impl Pair {
         self.proxy.swallow(&[Way::There, Way::Back]);
         self.proxy.cut();
         let lanes_and_snapshot = 3;
-        eventually("new attempts", || {
+        wait_until("new attempts", || {
             self.receiver.stats().accepted >= accepted + lanes_and_snapshot
         });
     }
@@ -132,7 +132,7 @@ fn a_stream_of_unknown_length_is_resumed_before_its_first_byte() {
     );
     pair.inbox.wait_snapshot_begun();
     pair.proxy.cut();
-    eventually("resuming while the content blocks", || pair.resumptions() == 1);
+    wait_until("resuming while the content blocks", || pair.resumptions() == 1);
     drop(release);
     running.get().expect("the snapshot is resumed");
     pair.inbox.assert_only_snapshot(&random_bytes(MIB + 1));
@@ -149,7 +149,7 @@ fn a_half_open_connection_is_replaced_whether_or_not_the_handler_reads() {
         let running = pair.begin_slowly();
         std::thread::sleep(Duration::from_millis(100)); // lets a few chunks arrive
         pair.proxy.cut_diallers_only();
-        eventually("resuming", || pair.resumptions() == 1);
+        wait_until("resuming", || pair.resumptions() == 1);
         drop(release);
         pair.sender.set_snapshot_bandwidth(None);
         running.get().expect("the snapshot is resumed");
@@ -167,7 +167,7 @@ fn a_lost_answer_is_given_again() {
         pair.inbox.wait_snapshot_begun();
         pair.proxy.swallow(&[Way::Back]);
         drop(release);
-        eventually("the receiver closing the connection", || pair.receiver.stats().admitted == 2);
+        wait_until("the receiver closing the connection", || pair.receiver.stats().admitted == 2);
         pair.proxy.heal();
         let told = running.get().map_err(|error| match error {
             SnapshotSendError::Refused(refusal) => refusal,
@@ -184,7 +184,7 @@ fn a_snapshot_continues_on_a_new_reverse_connection() {
     let proxy = Proxy::to(sender.local_addrs()[0]);
     sender.add_peer(2, &[NOWHERE.into()]).expect("a good url");
     receiver.add_peer(1, &[proxy.url()]).expect("a good url");
-    eventually("a reverse lane", || sender.active_since(2).is_some());
+    wait_until("a reverse lane", || sender.active_since(2).is_some());
     let pair = Pair { sender, receiver, inbox, proxy };
     let running = pair.begin_slowly();
     pair.proxy.cut(); // also the lane on which the sender requests connections
@@ -216,7 +216,7 @@ fn a_concurrent_snapshot_of_another_peer_leaves_one_resumable() {
     other.add_peer(2, &[url(&pair.receiver)]).expect("a good url");
     begin_random(&other, MIB).get().expect("accepted");
     pair.proxy.cut();
-    eventually("a resumption", || pair.resumptions() == 1);
+    wait_until("a resumption", || pair.resumptions() == 1);
     pair.sender.set_snapshot_bandwidth(None);
     running.get().expect("the snapshot is resumed");
 }

@@ -22,8 +22,8 @@ use crate::common::raw::{
     frame, purpose,
 };
 use crate::common::{
-    BOUND, CLUSTER, Event, HOUR, NOWHERE, Recorder, envelope, eventually, member_at, outcome,
-    returns, tcp_member, url, without_timeouts,
+    BOUND, CLUSTER, Event, HOUR, NOWHERE, Recorder, envelope, member_at, outcome, returns,
+    tcp_member, url, wait_until, without_timeouts,
 };
 
 fn member(id: u64) -> (TcpTransport, Arc<Recorder>) {
@@ -45,7 +45,7 @@ fn one_way() -> [(TcpTransport, Arc<Recorder>); 2] {
 /// Sends on both lanes until a message has arrived on each.
 #[track_caller]
 fn deliver_on_both_lanes(from: &TcpTransport, to: u64, inbox: &Recorder, word: &'static str) {
-    eventually(word, || {
+    wait_until(word, || {
         for lane in Lane::ALL {
             from.send(vec![envelope(to, lane, word)]);
         }
@@ -75,11 +75,11 @@ fn a_peer_goes_on_dialling_while_it_is_served_over_reverse_connections() {
     let unreachable =
         |events: Vec<Event>| events.iter().filter(|event| **event == Event::Unreachable(2)).count();
     let (before, failed) = (unreachable(first.events()), one.stats().peers[&2].connect_failures);
-    eventually("more attempts", || one.stats().peers[&2].connect_failures >= failed + 2);
+    wait_until("more attempts", || one.stats().peers[&2].connect_failures >= failed + 2);
     assert_eq!(unreachable(first.events()), before, "it was reached all the time");
     assert_eq!(one.stats().peers[&2].connects, 2);
     proxy.heal();
-    eventually("ordinary lanes", || one.stats().peers[&2].connects == 4);
+    wait_until("ordinary lanes", || one.stats().peers[&2].connects == 4);
     deliver_on_both_lanes(&one, 2, &second, "ordinary");
 }
 
@@ -93,17 +93,18 @@ fn a_member_that_comes_back_is_dialled_as_soon_as_it_dials() {
         transport.start(Recorder::new()).expect("started");
         transport
     };
+
     let listener = || TcpListener::bind("127.0.0.1:0").expect("a free port");
     let (one, port) = (start(1, listener()), ReservedPort::new());
     let address = port.address;
     one.add_peer(2, &[format!("http://{address}")]).expect("a good url");
-    eventually("both attempts", || one.stats().peers[&2].connect_failures == 2);
+    wait_until("both attempts", || one.stats().peers[&2].connect_failures == 2);
     let two = start(2, TcpListener::bind(address).expect("reserved"));
     two.add_peer(1, &[url(&one)]).expect("a good url");
-    eventually("ordinary lanes", || two.stats().accepted == 2);
-    eventually("both in use", || one.stats().peers[&2].connects == 2);
-    eventually("its own lanes", || two.stats().peers[&1].connects == 2);
-    eventually("they are counted", || one.stats().accepted >= 2);
+    wait_until("ordinary lanes", || two.stats().accepted == 2);
+    wait_until("both in use", || one.stats().peers[&2].connects == 2);
+    wait_until("its own lanes", || two.stats().peers[&1].connects == 2);
+    wait_until("they are counted", || one.stats().accepted >= 2);
     assert_eq!(one.stats().accepted, 2, "no reverse connections");
 }
 
@@ -114,14 +115,14 @@ fn a_rejected_member_is_dialled_back_once() {
     let options = || TcpOptions::new().backoff(hour, hour);
     let ((one, first), port) = (tcp_member(1, options()), ReservedPort::new());
     one.add_peer(2, &[format!("http://{}", port.address)]).expect("a good url");
-    eventually("both attempts", || one.stats().peers[&2].connect_failures == 2);
+    wait_until("both attempts", || one.stats().peers[&2].connect_failures == 2);
     let (two, second) = member_at(2, port.address, options());
     for handler in [&first, &second] {
         *handler.admit.lock() = Box::new(|_| Err(Refusal::rejected("an old copy")));
     }
     two.add_peer(1, &[url(&one)]).expect("a good url");
-    eventually("the call back", || two.stats().accepted > 0);
-    eventually("the call back to that", || one.stats().accepted >= 3);
+    wait_until("the call back", || two.stats().accepted > 0);
+    wait_until("the call back to that", || one.stats().accepted >= 3);
     std::thread::sleep(Duration::from_millis(100));
     assert_eq!((one.stats().accepted, two.stats().accepted), (3, 1), "they dial without a pause");
 }
@@ -134,6 +135,7 @@ fn once_it_can_be_dialled_the_peer_returns_to_ordinary_connections() {
     let [(one, _), (two, second)] = one_way();
     deliver_on_both_lanes(&one, 2, &second, "reverse");
     assert_eq!(two.stats().accepted, 0, "nobody can dial it");
+
     // The receiver is slower than the sender, so some messages are still unread when the next connection brings more.
     *second.receive.lock() = Box::new(|_| {
         std::thread::sleep(Duration::from_millis(1));
@@ -141,10 +143,11 @@ fn once_it_can_be_dialled_the_peer_returns_to_ordinary_connections() {
     });
     let number = |number: u32| envelope(2, Lane::Append, number.to_be_bytes().to_vec());
     one.send((0..BEFORE_THE_MOVE).map(number).collect());
-    eventually("the first", || second.heads(Lane::Append).contains(&Bytes::from_static(&[0; 4])));
+    wait_until("the first", || second.heads(Lane::Append).contains(&Bytes::from_static(&[0; 4])));
     one.update_peer(2, &[url(&two)]).expect("known");
     let mut next = BEFORE_THE_MOVE;
-    eventually("the last over an ordinary connection", || {
+
+    wait_until("the last over an ordinary connection", || {
         one.send(vec![number(next)]);
         next += 1;
         let over = two.stats().accepted >= 2 && one.stats().peers[&2].connects >= 4;
@@ -173,6 +176,7 @@ fn snapshots_reach_a_member_that_cannot_be_dialled() {
             content,
             done,
         );
+
         match outcome.get() {
             Ok(()) if !refused => {
                 let content = vec![7; 3 << 20];
@@ -198,7 +202,7 @@ fn reverse_connections_come_again() {
     two.update_peer(1, &[proxy.url()]).expect("known");
     deliver_on_both_lanes(&one, 2, &second, "found");
     proxy.swallow(&[Way::There, Way::Back]);
-    eventually("the loss", || one.active_since(2).is_none() && two.active_since(1).is_none());
+    wait_until("the loss", || one.active_since(2).is_none() && two.active_since(1).is_none());
     proxy.heal();
     deliver_on_both_lanes(&one, 2, &second, "healed");
     two.stop();
@@ -214,18 +218,20 @@ fn a_removed_member_hears_the_last_word_over_a_reverse_connection_and_is_heard_n
     deliver_on_both_lanes(&one, 2, &second, "connected");
     one.send((0..QUEUED).map(|_| envelope(2, Lane::Append, "last words")).collect());
     one.remove_peer(2);
-    eventually("the last word", || {
+    wait_until("the last word", || {
         second.heads(Lane::Append).iter().filter(|head| head[..] == *b"last words").count()
             == QUEUED
     });
+
     // In the other direction: after a member has removed its peer, it receives nothing over the connections that it had
     // opened.
     one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
     deliver_on_both_lanes(&one, 2, &second, "again");
     deliver_on_both_lanes(&two, 1, &first, "to the first");
     two.remove_peer(1);
-    eventually("the end of it", || one.active_since(2).is_none());
+    wait_until("the end of it", || one.active_since(2).is_none());
     let heard = second.events().len();
+
     for _ in 0..20 {
         one.send(vec![envelope(2, Lane::Message, "anyone?")]);
         std::thread::sleep(Duration::from_millis(10));
@@ -234,8 +240,7 @@ fn a_removed_member_hears_the_last_word_over_a_reverse_connection_and_is_heard_n
     assert_eq!(second.events()[heard..].iter().filter(received).count(), 0);
 }
 
-/// Members of preview 1 have no field for reverse connections in their hello.
-fn hello(purpose: u32, opens_reverse: bool) -> Greeting {
+fn hello(purpose: u32) -> Greeting {
     Greeting {
         purpose,
         cluster: CLUSTER,
@@ -243,14 +248,13 @@ fn hello(purpose: u32, opens_reverse: bool) -> Greeting {
         to: 1,
         max_frame: 1 << 20,
         max_payloads: 8,
-        opens_reverse,
-        ..Greeting::default()
+        ..Greeting::of_member()
     }
 }
 
 /// The connections that the member requests in its signs of life, within a few of them.
-fn asked(address: SocketAddr, opens_reverse: bool) -> Vec<u8> {
-    let mut raw = Raw::admitted(address, &hello(purpose::MESSAGE, opens_reverse));
+fn asked(address: SocketAddr) -> Vec<u8> {
+    let mut raw = Raw::admitted(address, &hello(purpose::MESSAGE));
     let (begin, mut asked) = (Instant::now(), Vec::new());
     for _ in 0..20 {
         raw.send(PING, b"", &[]);
@@ -271,14 +275,13 @@ fn asked(address: SocketAddr, opens_reverse: bool) -> Vec<u8> {
 }
 
 #[test]
-fn only_members_that_can_open_reverse_connections_are_asked_for_them() {
+fn a_member_that_cannot_be_dialled_is_asked_for_reverse_connections() {
     let (one, _) = member(1);
     one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
-    eventually("attempts on both lanes", || one.stats().peers[&2].connect_failures >= 10);
+    wait_until("attempts on both lanes", || one.stats().peers[&2].connect_failures >= 10);
     let address = one.local_addrs()[0];
-    assert_eq!(asked(address, false), [0; 0]);
     // Field 1, packed: purposes 5 and 6.
-    assert_eq!(asked(address, true)[..4], [0x0a, 2, 5, 6]);
+    assert_eq!(asked(address)[..4], [0x0a, 2, 5, 6]);
 }
 
 #[test]
@@ -287,20 +290,12 @@ fn reverse_connections_that_nobody_wants_are_refused() {
     let (two, _) = member(2);
     let address = one.local_addrs()[0];
     for purpose in purpose::REVERSE {
-        assert_eq!(
-            Raw::greet(address, &hello(purpose, true)).refusal().code,
-            code::BUSY,
-            "no peer"
-        );
+        assert_eq!(Raw::greet(address, &hello(purpose)).refusal().code, code::BUSY, "no peer");
     }
     one.add_peer(2, &[url(&two)]).expect("a good url");
-    eventually("both lanes", || one.stats().peers[&2].connects == 2);
+    wait_until("both lanes", || one.stats().peers[&2].connects == 2);
     for purpose in purpose::REVERSE {
-        assert_eq!(
-            Raw::greet(address, &hello(purpose, true)).refusal().code,
-            code::BUSY,
-            "connected"
-        );
+        assert_eq!(Raw::greet(address, &hello(purpose)).refusal().code, code::BUSY, "connected");
     }
 }
 
@@ -309,11 +304,11 @@ fn reverse_connections_that_nobody_wants_are_refused() {
 fn a_refusal_on_a_reverse_connection_is_counted_and_not_believed() {
     let (one, first) = member(1);
     one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
-    eventually("attempts on both lanes", || one.stats().peers[&2].connect_failures >= 10);
-    let mut raw = Raw::admitted(one.local_addrs()[0], &hello(purpose::REVERSE_MESSAGE, true));
+    wait_until("attempts on both lanes", || one.stats().peers[&2].connect_failures >= 10);
+    let mut raw = Raw::admitted(one.local_addrs()[0], &hello(purpose::REVERSE_MESSAGE));
     let removed = RefusalRecord { code: code::REMOVED, ..RefusalRecord::default() };
     raw.send(REFUSAL, &removed.encode_to_vec(), &[]);
-    eventually("the refusal", || one.stats().peers[&2].refused_us.contains_key("removed"));
+    wait_until("the refusal", || one.stats().peers[&2].refused_us.contains_key("removed"));
     first.wait_unreachable(2);
     let told = |event: &Event| matches!(event, Event::Refused(..));
     assert!(!first.events().iter().any(told), "the owner was told: {:?}", first.events());
@@ -339,14 +334,14 @@ fn the_write_timeout_ends_a_reverse_connection_that_is_not_read() {
     let (one, _) = tcp_member(1, options);
     one.add_peer(2, &[NOWHERE.into()]).expect("a good url");
     let mut unread = None;
-    eventually("a reverse connection", || {
-        let raw = Raw::greet(one.local_addrs()[0], &hello(purpose::REVERSE_MESSAGE, true));
+    wait_until("a reverse connection", || {
+        let raw = Raw::greet(one.local_addrs()[0], &hello(purpose::REVERSE_MESSAGE));
         unread.insert(raw).read_answer().expect("an answer").0 == WELCOME
     });
-    eventually("its use", || one.active_since(2).is_some());
-    eventually("the end of its handshake", || one.stats().half_open == 0);
+    wait_until("its use", || one.active_since(2).is_some());
+    wait_until("the end of its handshake", || one.stats().half_open == 0);
     let head = Bytes::from(vec![7; 512 << 10]);
-    eventually("its end", || {
+    wait_until("its end", || {
         one.send(vec![envelope(2, Lane::Message, head.clone())]);
         one.active_since(2).is_none()
     });
@@ -375,17 +370,17 @@ impl ReverseSender {
         one.start(handler.clone()).expect("started");
         let port = ReservedPort::new();
         one.add_peer(2, &[format!("http://{}", port.address)]).expect("a good url");
-        eventually("both attempts", || one.stats().peers[&2].connect_failures == 2);
+        wait_until("both attempts", || one.stats().peers[&2].connect_failures == 2);
         let mut lane = None;
-        eventually("a reverse connection", || {
+        wait_until("a reverse connection", || {
             let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
             socket.set_recv_buffer_size(BUFFER).expect("set");
             socket.connect(&one.local_addrs()[0].into()).expect("it listens");
             let raw = Raw::over(TcpStream::from(socket));
-            lane = raw.shake_hands(&hello(purpose::REVERSE_MESSAGE, true));
+            lane = raw.shake_hands(&hello(purpose::REVERSE_MESSAGE));
             lane.is_some()
         });
-        eventually("its use", || one.active_since(2).is_some());
+        wait_until("its use", || one.active_since(2).is_some());
         (
             Self { one, handler, port, closed: ReservedPort::new() },
             lane.expect("just waited for it"),
@@ -441,7 +436,7 @@ fn a_dialled_connection_replaces_a_reverse_one_without_an_interruption() {
         SlowAcceptor::welcome(stream);
     }
     assert_eq!(lane.stream.read(&mut [0]).expect("the member closes the reverse connection"), 0);
-    eventually("both ordinary lanes", || one.stats().peers[&2].connects == 3);
+    wait_until("both ordinary lanes", || one.stats().peers[&2].connects == 3);
     assert_eq!((sender.reports(4), one.active_since(2)), (reports, since));
 }
 
@@ -464,7 +459,7 @@ fn each_requested_connection_is_dialled_and_its_refusal_is_only_counted() {
     for (stream, _) in &mut dialled {
         stream.write_all(&[&PREFACE[..], &refusal].concat()).expect("it reads");
     }
-    eventually("the refusals", || one.stats().peers[&2].refused_us.get("removed") == Some(&3));
+    wait_until("the refusals", || one.stats().peers[&2].refused_us.get("removed") == Some(&3));
     let told = |event: &Event| matches!(event, Event::Refused(..));
     assert!(!first.events().iter().any(told), "the owner was told: {:?}", first.events());
 }

@@ -14,8 +14,8 @@ use oarlock_transport::{
 use crate::common::content::{UNKNOWN_LEN, begin_snapshot};
 use crate::common::port::ReservedPort;
 use crate::common::{
-    Event, Recorder, assert_threads_end, envelope, eventually, member_at, outcome, stopped,
-    tcp_member, url, with_growing_timeout, without_timeouts,
+    Event, Recorder, assert_threads_end, envelope, member_at, outcome, stopped, tcp_member, url,
+    wait_until, with_growing_timeout, without_timeouts,
 };
 
 fn pair() -> (TcpTransport, TcpTransport, Arc<Recorder>) {
@@ -145,7 +145,7 @@ fn a_snapshot_is_counted_on_both_sides_while_it_is_in_flight() {
         (one.stats().peers[&2].snapshots_sending, receiving)
     };
     let running = begin_snapshot(&one, 3, Cursor::new(b"abc"));
-    eventually("both sides count it", || in_flight() == (1, Some(1)));
+    wait_until("both sides count it", || in_flight() == (1, Some(1)));
     drop(release);
     running.get().expect("accepted");
     assert_eq!(in_flight(), (0, Some(0)));
@@ -159,7 +159,7 @@ fn a_receiver_that_is_gone_is_reported() {
     one.add_peer(2, &[url(&two)]).expect("a good peer");
     let (content, given) = endless();
     let running = begin_snapshot(&one, UNKNOWN_LEN, content);
-    eventually("some of it is sent", || given.load(Ordering::Relaxed) > 4 << 20);
+    wait_until("some of it is sent", || given.load(Ordering::Relaxed) > 4 << 20);
     two.stop();
     let result = running.get();
     assert!(matches!(result, Err(SnapshotSendError::Lost(_))), "{result:?}");
@@ -199,7 +199,7 @@ fn removing_the_peer_or_stopping_ends_a_snapshot() {
     one.add_peer(2, &[url(&two)]).expect("a good peer");
     let (content, given) = endless();
     let running = begin_snapshot(&one, UNKNOWN_LEN, content);
-    eventually("some of it is sent", || given.load(Ordering::Relaxed) > 1 << 20);
+    wait_until("some of it is sent", || given.load(Ordering::Relaxed) > 1 << 20);
     assert!(matches!(send(&one, 1, io::empty()), Err(SnapshotSendError::Busy)), "one at a time");
     one.remove_peer(2);
     let result = running.get();
@@ -209,7 +209,7 @@ fn removing_the_peer_or_stopping_ends_a_snapshot() {
     one.add_peer(2, &[url(&two)]).expect("a good peer");
     let (content, given) = endless();
     let running = begin_snapshot(&one, UNKNOWN_LEN, content);
-    eventually("some of it is sent", || given.load(Ordering::Relaxed) > 1 << 20);
+    wait_until("some of it is sent", || given.load(Ordering::Relaxed) > 1 << 20);
     one.pause();
     assert_matches!(send(&one, 1, io::empty()), Err(SnapshotSendError::Paused));
     one.resume();
@@ -225,7 +225,7 @@ fn messages_pass_a_snapshot_on_its_way() {
     let (one, _two, second) = pair();
     let (content, given) = endless();
     let running = begin_snapshot(&one, UNKNOWN_LEN, content);
-    eventually("some of it is sent", || given.load(Ordering::Relaxed) > 1 << 20);
+    wait_until("some of it is sent", || given.load(Ordering::Relaxed) > 1 << 20);
     one.send(vec![envelope(2, Lane::Message, "heartbeat"), envelope(2, Lane::Append, "entries")]);
     second.wait_received(2);
     one.stop();

@@ -1,6 +1,6 @@
-//! The frames of snapshots, against golden bytes and against peers without the ability to resume.
+//! The frames of snapshots, against golden bytes and a second implementation.
 
-use std::io::{self, Read};
+use std::io;
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use crate::common::raw::{
     SNAPSHOT_RESUME, SNAPSHOT_START, code, frame, purpose,
 };
 use crate::common::{
-    CLUSTER, Event, HOUR, eventually, tcp_member, with_growing_timeout, without_timeouts,
+    CLUSTER, Event, HOUR, tcp_member, wait_until, with_growing_timeout, without_timeouts,
 };
 
 const TRANSFER_ID: u64 = 0x0102_0304_0506_0708;
@@ -57,15 +57,8 @@ fn the_frames_for_resuming_match_their_golden_bytes() {
     assert_eq!(golden.collect::<Vec<_>>(), hex);
 }
 
-fn greeting(from: u64, to: u64, resumes_snapshots: bool) -> Greeting {
-    Greeting {
-        purpose: purpose::SNAPSHOT,
-        cluster: CLUSTER,
-        from,
-        to,
-        resumes_snapshots,
-        ..Greeting::default()
-    }
+fn greeting(from: u64, to: u64) -> Greeting {
+    Greeting { purpose: purpose::SNAPSHOT, cluster: CLUSTER, from, to, ..Greeting::of_member() }
 }
 
 /// Sends the first part of the content as member 1, and waits for its acknowledgement.
@@ -78,7 +71,7 @@ fn send_first_part(receiver: &TcpTransport) -> Raw {
 }
 
 fn ask_to_resume(receiver: &TcpTransport, from: u64, transfer_id: u64) -> Raw {
-    let mut raw = Raw::admitted(receiver.local_addrs()[0], &greeting(from, 2, true));
+    let mut raw = Raw::admitted(receiver.local_addrs()[0], &greeting(from, 2));
     raw.send(SNAPSHOT_RESUME, &transfer_id.to_be_bytes(), &[]);
     raw
 }
@@ -128,7 +121,7 @@ fn sender(options: TcpOptions) -> (TcpTransport, TcpListener) {
 fn the_sender_continues_at_the_offset_that_the_receiver_names() {
     let (sender, listener) = sender(options());
     let running = begin_snapshot(&sender, LEN, CONTENT);
-    let mut raw = Raw::accept(&listener, &greeting(2, 1, true));
+    let mut raw = Raw::accept(&listener, &greeting(2, 1));
     let (kind, start) = raw.next();
     let (head_and_len, transfer_id) = start.split_last_chunk::<8>().expect("an id");
     assert_eq!(
@@ -136,8 +129,9 @@ fn the_sender_continues_at_the_offset_that_the_receiver_names() {
         (SNAPSHOT_START, &[b"meta", &LEN.to_be_bytes()[..]].concat()[..])
     );
     assert_eq!(raw.next(), (SNAPSHOT_CHUNK, CONTENT.into()));
+
     drop(raw);
-    let mut raw = Raw::accept(&listener, &greeting(2, 1, true));
+    let mut raw = Raw::accept(&listener, &greeting(2, 1));
     assert_eq!(raw.next(), (SNAPSHOT_RESUME, transfer_id.into()));
     raw.send(SNAPSHOT_RECEIVED, &OFFSET, &[]);
     assert_eq!(raw.next(), (SNAPSHOT_CHUNK, CONTENT[BREAK_AT..].into()));
@@ -151,7 +145,7 @@ fn the_sender_stops_at_a_full_window() {
     let window = 8 * MIB;
     let (sender, listener) = sender(TcpOptions::new());
     let _running = begin_snapshot(&sender, UNKNOWN_LEN, io::repeat(7));
-    let mut raw = Raw::accept(&listener, &greeting(2, 1, true));
+    let mut raw = Raw::accept(&listener, &greeting(2, 1));
     let mut unacknowledged = 0;
     loop {
         match raw.next() {
@@ -161,33 +155,6 @@ fn the_sender_stops_at_a_full_window() {
         }
         assert!(unacknowledged <= window, "the window is exceeded");
     }
-}
-
-#[test]
-fn a_receiver_of_the_first_release_gets_the_frames_that_it_knows() {
-    let (sender, listener) = sender(options());
-    let accept = || Raw::accept(&listener, &greeting(2, 1, false));
-    // More than a window, because this receiver acknowledges nothing.
-    let len = 10 * MIB as u64;
-    let running = begin_snapshot(&sender, len, io::repeat(7).take(len));
-    let mut raw = accept();
-    assert_eq!(
-        raw.next(),
-        (SNAPSHOT_START, [b"meta", &len.to_be_bytes()[..]].concat()),
-        "no transfer id"
-    );
-    let end = std::iter::repeat_with(|| raw.next()).find(|(kind, _)| *kind != SNAPSHOT_CHUNK);
-    assert_eq!(end, Some((SNAPSHOT_END, Vec::new())));
-    raw.send(SNAPSHOT_ACCEPTED, b"", &[]);
-    running.get().expect("accepted");
-
-    let running = begin_snapshot(&sender, LEN, CONTENT);
-    accept().next();
-    assert!(matches!(running.get(), Err(SnapshotSendError::Lost(_))), "a break ends the snapshot");
-
-    let running = begin_snapshot(&sender, UNKNOWN_LEN, CONTENT);
-    let _raw = accept();
-    assert_matches!(running.get(), Err(SnapshotSendError::LengthRequired));
 }
 
 #[test]
@@ -218,7 +185,7 @@ fn a_blocked_write_is_given_up_after_the_snapshot_timeout() {
         sender(options().write_timeout(timeout / 25).snapshot_timeout(timeout));
     let start = Instant::now();
     let outcome = begin_snapshot(&sender, 1 << 30, io::repeat(7));
-    let _unread = Raw::accept(&listener, &greeting(2, 1, false));
+    let _unread = Raw::accept(&listener, &greeting(2, 1));
     let error = outcome.get().expect_err("nothing is read");
     assert!(start.elapsed() >= timeout, "after {:?}: {error}", start.elapsed());
 }
@@ -228,13 +195,12 @@ fn a_blocked_write_is_given_up_when_the_keepalives_stop() {
     let idle = Duration::from_millis(500);
     let (sender, listener) = sender(options().idle_timeout(idle).write_timeout(idle / 25));
     let outcome = begin_snapshot(&sender, 1 << 30, io::repeat(7));
-    let _unread = Raw::accept(&listener, &greeting(2, 1, false));
+    let _unread = Raw::accept(&listener, &greeting(2, 1));
     assert_matches!(outcome.get(), Err(SnapshotSendError::Lost(_)));
 }
 
-/// Begins a snapshot that can be resumed.
 fn send_start(receiver: &TcpTransport, from: u64) -> Raw {
-    let mut raw = Raw::admitted(receiver.local_addrs()[0], &greeting(from, 2, true));
+    let mut raw = Raw::admitted(receiver.local_addrs()[0], &greeting(from, 2));
     raw.send(SNAPSHOT_START, b"meta", &[&start_payload()]);
     raw
 }
@@ -247,7 +213,7 @@ fn no_more_snapshot_handlers_run_than_connections_are_admitted() {
     let first = send_start(&receiver, 1);
     inbox.wait_snapshot_begun();
     drop(first);
-    eventually("the end of its connection", || receiver.stats().admitted == 0);
+    wait_until("the end of its connection", || receiver.stats().admitted == 0);
     assert_eq!(send_start(&receiver, 3).refusal().code, code::BUSY);
 }
 
@@ -282,7 +248,7 @@ fn a_damaged_chunk_and_a_refused_snapshot_are_counted_by_their_labels() {
     let mut chunk = frame(&mut raw.send, SNAPSHOT_CHUNK, b"", &[&CONTENT[BREAK_AT..]]);
     *chunk.last_mut().expect("bytes") ^= 1;
     raw.write(&chunk);
-    eventually("the count of the fault", || receiver.stats().faults.get("checksum") == Some(&1));
+    wait_until("the count of the fault", || receiver.stats().faults.get("checksum") == Some(&1));
     assert_eq!(resume_with(&receiver, &CONTENT[BREAK_AT..]).refusal().code, code::REJECTED);
     assert_eq!(receiver.stats().refused.get(full().label()), Some(&1));
 }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use crate::common::port::ReservedPort;
 use crate::common::proxy::Proxy;
 use crate::common::{
-    BOUND, CLUSTER, Event, NOWHERE, Recorder, assert_threads_end, envelope, eventually, member_at,
-    raw, returns, stopped, url, with_growing_timeout, without_timeouts,
+    BOUND, CLUSTER, Event, NOWHERE, Recorder, assert_threads_end, envelope, member_at, raw,
+    returns, stopped, url, wait_until, with_growing_timeout, without_timeouts,
 };
 use assert_matches::assert_matches;
 use bytes::Bytes;
@@ -30,7 +30,7 @@ fn introduce(one: &TcpTransport, id: u64, two: &TcpTransport) {
 }
 
 fn connected(one: &TcpTransport, id: u64) {
-    eventually("connecting", || one.active_since(id).is_some());
+    wait_until("connecting", || one.active_since(id).is_some());
 }
 
 #[test]
@@ -68,6 +68,7 @@ fn bind_urls_listens_or_names_the_unusable_url() {
             other => panic!("{url}: {:?}", other.map(|_| "listens")),
         }
     }
+
     // Another process may take a free port in between, but not twenty times.
     let listens = (0..20).find_map(|_| {
         let free = TcpListener::bind("127.0.0.1:0").ok()?.local_addr().ok()?;
@@ -89,11 +90,13 @@ fn envelopes_arrive_whole_and_in_order_on_each_lane() {
     let payload = |i: u32| {
         vec![Bytes::from(vec![i as u8; i as usize % 700]), Bytes::new(), Bytes::from_static(b"x")]
     };
+
     for i in 0..SENT as u32 {
         let head = i.to_be_bytes().to_vec();
         let lane = Lane::ALL[i as usize % 2];
         one.send(vec![Envelope { payloads: payload(i), ..envelope(2, lane, head) }]);
     }
+
     let events = inbox.wait_received(SENT as usize);
     let mut next = [0, 1];
     for event in events {
@@ -103,7 +106,8 @@ fn envelopes_arrive_whole_and_in_order_on_each_lane() {
         assert_eq!(payloads, payload(i));
         next[lane as usize] += 2;
     }
-    eventually("the sender counts", || one.stats().peers[&2].sent_frames == SENT);
+
+    wait_until("the sender counts", || one.stats().peers[&2].sent_frames == SENT);
     let (sent, received) = (one.stats().peers[&2].clone(), two.stats().peers[&1].clone());
     assert_eq!((sent.sent_bytes, sent.dropped), (received.received_bytes, 0));
     assert_eq!(received.received_frames, SENT);
@@ -125,6 +129,7 @@ fn both_directions_have_connections_of_their_own() {
         (&["http://me:1".to_owned()][..], &b"hello 2"[..])
     );
     assert_eq!(two.active_since(1), None, "member 2 has not dialled yet");
+
     introduce(&two, 1, &one);
     two.send(vec![envelope(1, Lane::Message, "pong")]);
     first.wait_received(1);
@@ -143,6 +148,7 @@ fn a_big_append_does_not_delay_a_heartbeat() {
     let gate = Arc::new(parking_lot::Mutex::new(()));
     let held = gate.lock();
     let inner = Arc::clone(&gate);
+
     // `receive` of an append blocks while the test holds the gate, so the buffers of the lane fill up behind it.
     *inbox.receive.lock() = Box::new(|_| Ok(()));
     let blocking = Arc::new(Blocking { recorder: Arc::clone(&inbox), gate: inner });
@@ -152,12 +158,14 @@ fn a_big_append_does_not_delay_a_heartbeat() {
     introduce(&one, 2, &two);
     introduce(&one, 3, &three);
     let bulk = Bytes::from(vec![7; 8 << 20]);
+
     for _ in 0..4 {
         one.send(vec![Envelope {
             payloads: vec![bulk.clone()],
             ..envelope(3, Lane::Append, "bulk")
         }]);
     }
+
     one.send(vec![envelope(3, Lane::Message, "heartbeat")]);
     inbox.wait_received(1);
     assert_eq!(inbox.heads(Lane::Message), ["heartbeat"]);
@@ -221,13 +229,13 @@ fn a_restarted_peer_is_found_again() {
     two.stop();
     drop(two);
     first.wait_unreachable(2);
-    eventually("noticing", || one.active_since(2).is_none());
+    wait_until("noticing", || one.active_since(2).is_none());
     let (_two, second) = member_at(2, port.address, options());
     connected(&one, 2);
     one.send(vec![envelope(2, Lane::Message, "after")]);
     second.wait_received(1);
     assert_eq!(second.heads(Lane::Message).last(), Some(&Bytes::from_static(b"after")));
-    eventually("both lanes", || one.stats().peers[&2].connects >= 3);
+    wait_until("both lanes", || one.stats().peers[&2].connects >= 3);
 }
 
 #[test]
@@ -238,7 +246,7 @@ fn a_peer_that_moves_is_followed() {
     connected(&one, 2);
     let (moved, inbox) = member(2, options());
     one.update_peer(2, &[url(&moved)]).expect("known");
-    eventually("the new address", || {
+    wait_until("the new address", || {
         one.send(vec![envelope(2, Lane::Message, "here?")]);
         !inbox.heads(Lane::Message).is_empty()
     });
@@ -308,7 +316,7 @@ fn what_a_peer_does_not_read_is_not_sent_to_it_and_counted() {
     let large = Envelope { head: vec![0; 100 << 10].into(), ..envelope(2, Lane::Append, "") };
     one.send(vec![large, envelope(2, Lane::Append, "small")]);
     inbox.wait_received(1);
-    eventually("counting", || {
+    wait_until("counting", || {
         let stats = &one.stats().peers[&2];
         (stats.too_large, stats.dropped, stats.sent_frames) == (1, 1, 1)
     });
@@ -345,7 +353,7 @@ fn wrong_cluster_wrong_member_removed_and_rejected_are_told_to_both_sides() {
     });
     let (five, fifth) = member(5, options());
     introduce(&one, 5, &five);
-    eventually("our refusal", || one.stats().refused.contains_key("rejected"));
+    wait_until("our refusal", || one.stats().refused.contains_key("rejected"));
     assert_eq!(one.active_since(5), None);
     introduce(&five, 1, &one);
     assert_eq!(fifth.wait_refused(1), Refusal::Rejected { reason: "rolled back".into() });
@@ -366,6 +374,7 @@ fn three_faulty_messages_end_a_connection() {
     one.send(vec![envelope(2, Lane::Message, "good")]);
     second.wait_received(1);
     one.send(vec![envelope(2, Lane::Message, "bad")]);
+
     assert_eq!(
         first.wait_refused(2),
         Refusal::Protocol { reason: "impossible message: term 2^63".into() }
@@ -381,9 +390,10 @@ fn a_removed_peer_gets_what_was_queued_and_is_heard_no_more() {
     let (two, second) = member(2, options());
     introduce(&one, 2, &two);
     introduce(&two, 1, &one);
-    eventually("both lanes", || one.stats().peers[&2].connects == 2);
+    wait_until("both lanes", || one.stats().peers[&2].connects == 2);
     connected(&two, 1);
     let farewells: Vec<_> = (0..QUEUED).map(|_| envelope(2, Lane::Append, vec![1; 5000])).collect();
+
     one.send(farewells);
     one.send(vec![envelope(2, Lane::Message, "you are removed")]);
     *first.admit.lock() = Box::new(|_| Err(Refusal::Removed));
@@ -391,6 +401,7 @@ fn a_removed_peer_gets_what_was_queued_and_is_heard_no_more() {
     one.remove_peer(2);
     second.wait_received(QUEUED + 1);
     assert_eq!(second.wait_refused(1), Refusal::Removed);
+
     two.send(vec![envelope(1, Lane::Message, "zombie")]);
     second.wait_unreachable(1);
     assert!(first.heads(Lane::Message).is_empty());
@@ -422,7 +433,7 @@ fn pause_drops_both_ways_and_resume_ends_it() {
     one.pause();
     one.send(vec![envelope(2, Lane::Message, "lost")]);
     two.send(vec![envelope(1, Lane::Message, "lost")]);
-    eventually("the drop on arrival", || one.stats().peers[&2].dropped_received == 1);
+    wait_until("the drop on arrival", || one.stats().peers[&2].dropped_received == 1);
     one.resume();
     one.send(vec![envelope(2, Lane::Message, "kept")]);
     two.send(vec![envelope(1, Lane::Message, "kept")]);
@@ -462,7 +473,7 @@ fn signs_of_life_keep_a_connection_and_their_absence_ends_it() {
                 cluster: CLUSTER,
                 from: 3,
                 max_frame: 1 << 20,
-                ..Default::default()
+                ..raw::Greeting::of_member()
             };
             let head = prost::Message::encode_to_vec(&greeting);
             let frame = raw::frame(&mut raw::Key::GREETING.clone(), raw::WELCOME, &head, &[]);
@@ -474,9 +485,9 @@ fn signs_of_life_keep_a_connection_and_their_absence_ends_it() {
     });
     one.add_peer(3, &[format!("http://{}", port.address)]).expect("a good url");
     let _streams = welcome.join().expect("two lanes came");
-    eventually("both lanes", || one.stats().peers[&3].connects == 2);
+    wait_until("both lanes", || one.stats().peers[&3].connects == 2);
     first.wait_unreachable(3);
-    eventually("giving up", || one.active_since(3).is_none());
+    wait_until("giving up", || one.active_since(3).is_none());
 }
 
 #[test]
@@ -484,14 +495,16 @@ fn stop_is_idempotent_and_bounded_whatever_is_queued() {
     const QUEUED: usize = 200;
     let port = ReservedPort::new();
     let (one, first) = member_at(1, port.address, without_timeouts(options()));
+
     // A peer that accepts and never reads, one that does not exist, and one that works.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
     one.add_peer(2, &[format!("http://{}", silent.local_addr().expect("bound"))])
         .expect("a good url");
     one.add_peer(3, &[NOWHERE.into()]).expect("a good url");
     let (four, inbox) = member(4, without_timeouts(options()));
+
     introduce(&one, 4, &four);
-    eventually("both lanes", || one.stats().peers[&4].connects == 2);
+    wait_until("both lanes", || one.stats().peers[&4].connects == 2);
     for to in [2, 3, 4] {
         one.send((0..QUEUED).map(|_| envelope(to, Lane::Append, vec![0; 10_000])).collect());
     }
@@ -499,6 +512,7 @@ fn stop_is_idempotent_and_bounded_whatever_is_queued() {
     inbox.wait_received(QUEUED);
     assert_eq!(one.add_peer(5, &[NOWHERE.into()]), Err(PeerError::Stopped));
     assert_matches!(one.start(Recorder::new()), Err(TcpError::Stopped));
+
     one.send(vec![envelope(4, Lane::Message, "too late")]);
     assert_threads_end(one, &first);
     TcpListener::bind(port.address).expect("the port is free again");
@@ -565,11 +579,14 @@ fn questions_are_answered_without_an_id() {
     assert!(query_members(&both, BOUND).is_ok(), "the second one answers");
     assert_matches!(query_members(&both[..1], BOUND), Err(QueryError::Unreachable { .. }));
     assert_matches!(
-        query(&urls, "unknown kind", Bytes::new(), BOUND),
+        query(&TcpOptions::new(), &urls, "unknown kind", Bytes::new(), BOUND),
         Err(QueryError::Refused { .. })
     );
     let long = Bytes::from(vec![0; 40_000]);
-    assert_matches!(query(&urls, "members", long, BOUND), Err(QueryError::TooLong { .. }));
+    assert_matches!(
+        query(&TcpOptions::new(), &urls, "members", long, BOUND),
+        Err(QueryError::TooLong { .. })
+    );
     assert_matches!(query_members(&[], BOUND), Err(QueryError::Url(_)));
     assert_eq!(one.stats().queries, 2);
 
@@ -589,10 +606,10 @@ fn a_peer_that_speaks_http_is_recognised() {
         }
     });
     let result = query_members(&urls, BOUND);
-    assert!(matches!(result, Err(QueryError::Stranger { .. })), "{result:?}");
+    assert!(matches!(result, Err(QueryError::ForeignProtocol { .. })), "{result:?}");
     let (one, _) = member(1, options());
     one.add_peer(2, &urls).expect("a good url");
-    eventually("counting", || one.stats().faults.contains_key("http"));
+    wait_until("counting", || one.stats().faults.contains_key("http"));
 }
 
 /// tokio's `into_std` gives such a listener.

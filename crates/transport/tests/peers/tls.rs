@@ -11,7 +11,7 @@ use oarlock_ports::require_addresses;
 use oarlock_transport::tls::{Authority, Request, Tls, TlsError, TlsOptions};
 use oarlock_transport::{
     Envelope, Identity, Lane, QueryError, Refusal, SnapshotEnvelope, TcpError, TcpOptions,
-    TcpTransport, Transport, query_members, query_with,
+    TcpTransport, Transport, query, query_members,
 };
 
 use crate::common::acceptor::SlowAcceptor;
@@ -20,7 +20,7 @@ use crate::common::port::ReservedPort;
 use crate::common::proxy::{Proxy, Way};
 use crate::common::raw::Raw;
 use crate::common::{
-    BOUND, CLUSTER, HOUR, Recorder, assert_threads_end, envelope, eventually, outcome, stopped,
+    BOUND, CLUSTER, HOUR, Recorder, assert_threads_end, envelope, outcome, stopped, wait_until,
     without_timeouts,
 };
 
@@ -84,7 +84,7 @@ fn introduce(one: (u64, &TcpTransport), two: (u64, &TcpTransport)) {
 /// Sends on both lanes until a message has arrived on each.
 #[track_caller]
 fn deliver_on_both_lanes(from: &TcpTransport, to: u64, inbox: &Recorder, word: &'static str) {
-    eventually(word, || {
+    wait_until(word, || {
         for lane in Lane::ALL {
             from.send(vec![envelope(to, lane, word)]);
         }
@@ -154,9 +154,9 @@ fn another_members_certificate_is_refused_by_name() {
     let refusal = second.wait_refused(1);
     let Refusal::WrongCertificate { reason } = refusal else { panic!("{refusal:?}") };
     assert!(reason.contains(host(3)) && reason.contains(host(2)), "{reason}");
-    eventually("one is counted", || one.stats().refused.contains_key("wrong_certificate"));
+    wait_until("one is counted", || one.stats().refused.contains_key("wrong_certificate"));
     // Member 1 does not speak with it either.
-    eventually("the other is counted", || {
+    wait_until("the other is counted", || {
         one.stats().faults.contains_key("certificate_wrong_host")
     });
 }
@@ -200,7 +200,7 @@ fn a_member_that_is_added_takes_its_place_from_whoever_claimed_it() {
     deliver_on_both_lanes(&claims, 1, &first, "admitted again");
 
     one.add_peer(2, &[format!("https://{}:1", host(2))]).expect("a good url");
-    eventually("it is cut off", || claims.active_since(1).is_none());
+    wait_until("it is cut off", || claims.active_since(1).is_none());
     one.add_unlisted_peer(2, &[format!("https://{}:1", host(3))]).expect("a good url");
     let (two, _) = member(2, ca.options(host(2)));
     two.add_peer(1, &[url(&one)]).expect("a good url");
@@ -216,6 +216,7 @@ fn without_a_good_certificate_there_is_no_connection() {
     let now = std::time::SystemTime::now();
     let hour = Duration::from_secs(3600);
     let expired = Request::new([host(2)]).valid(now - 2 * hour, now - hour);
+
     for (label, tls) in [
         ("certificate_unknown_ca", stranger.issue("two", &Request::new([host(2)]))),
         ("certificate_expired", ca.issue("expired", &expired)),
@@ -224,8 +225,8 @@ fn without_a_good_certificate_there_is_no_connection() {
         // Member 2 trusts any certificate, so that member 1 is the side that refuses.
         let (two, _) = member(2, options().tls(load(tls.trust_anybody())));
         two.add_peer(1, &[url(&one)]).expect("a good url");
-        eventually(label, || one.stats().faults.contains_key(label));
-        eventually("it hears why", || two.stats().faults.contains_key("tls_refused"));
+        wait_until(label, || one.stats().faults.contains_key(label));
+        wait_until("it hears why", || two.stats().faults.contains_key("tls_refused"));
         assert!(two.active_since(1).is_none());
     }
     assert!(one.stats().peers.is_empty());
@@ -260,14 +261,14 @@ fn the_wrong_scheme_is_named_on_both_sides() {
     plain.add_peer(1, &[url(&secure).replace("https", "http")]).expect("a good url");
     let refusal = inbox.wait_refused(1);
     assert!(refusal.to_string().contains("https URL"), "{refusal}");
-    eventually("plain text is counted", || secure.stats().faults.contains_key("plain_text"));
+    wait_until("plain text is counted", || secure.stats().faults.contains_key("plain_text"));
     // TLS to a port without it.
     secure.add_peer(2, &[url(&plain)]).expect("a good url");
-    eventually("TLS is counted", || plain.stats().faults.contains_key("tls"));
-    eventually("so it is here", || secure.stats().faults.contains_key("not_tls"));
+    wait_until("TLS is counted", || plain.stats().faults.contains_key("tls"));
+    wait_until("so it is here", || secure.stats().faults.contains_key("not_tls"));
     // TLS without certificates.
     plain.add_peer(3, &["https://127.0.0.3:1".into()]).expect("a good url");
-    eventually("there are none", || plain.stats().faults.contains_key("no_certificates_here"));
+    wait_until("there are none", || plain.stats().faults.contains_key("no_certificates_here"));
 }
 
 #[test]
@@ -292,7 +293,7 @@ fn queries_are_encrypted_too() {
     let (one, first) = member(1, ca.options(host(1)));
     *first.members.lock() = Some(Bytes::from_static(b"these"));
     let (urls, time) = ([url(&one)], BOUND);
-    let ask = |options: &TcpOptions| query_with(options, &urls, "members", Bytes::new(), time);
+    let ask = |options: &TcpOptions| query(options, &urls, "members", Bytes::new(), time);
     assert_eq!(ask(&ca.options(host(2))).expect("answered"), "these");
     let error = query_members(&urls, time).expect_err("no certificates");
     assert!(matches!(error, QueryError::Insecure { .. }), "{error}");
@@ -342,10 +343,10 @@ fn connects_after_renewal(renewed: u64) {
     };
     let (one, two) = (start(1), start(2));
     one.add_peer(2, &[url(&two)]).expect("a good url");
-    eventually("a failed attempt", || one.stats().peers[&2].connect_failures > 0);
+    wait_until("a failed attempt", || one.stats().peers[&2].connect_failures > 0);
     assert!(one.active_since(2).is_none());
     ca.issue(&renewed.to_string(), &Request::new([host(1)]));
-    eventually("a connection", || one.active_since(2).is_some());
+    wait_until("a connection", || one.active_since(2).is_some());
 }
 
 #[test]
@@ -365,7 +366,7 @@ fn the_handshake_timeout_ends_a_silent_connection_on_either_side() {
     let mut accepted = Raw::connect(one.local_addrs()[0]);
     one.add_peer(2, &[silent.url().replace("http", "https")]).expect("a good url");
     // On a busy machine the first attempts may expire before they wait for an answer.
-    eventually("several failed attempts", || one.stats().peers[&2].connect_failures >= 6);
+    wait_until("several failed attempts", || one.stats().peers[&2].connect_failures >= 6);
     accepted.stream.read_to_end(&mut Vec::new()).expect("the member closes the connection");
 }
 
@@ -387,6 +388,7 @@ fn unfinished_handshakes_hold_up_nobody() {
         })
         .collect();
     let (two, _) = member(2, ca.options(host(2)));
+
     two.add_peer(1, &[url(&one)]).expect("a good url");
     deliver_on_both_lanes(&two, 1, &first, "through");
     assert_threads_end(stopped(one), &first);
@@ -397,14 +399,14 @@ fn unfinished_handshakes_hold_up_nobody() {
 #[test]
 fn a_handshake_that_is_too_long_ends_at_once() {
     let ca = TestCa::new();
-    let patience = Duration::from_secs(60);
-    let (one, _) = member(1, ca.options(host(1)).handshake_timeout(patience));
+    let timeout = Duration::from_secs(60);
+    let (one, _) = member(1, ca.options(host(1)).handshake_timeout(timeout));
     let mut raw = Raw::connect(one.local_addrs()[0]);
     // A hello (1) of 60000 bytes.
     let message = [1, 0, 0xea, 0x60].into_iter().chain(std::iter::repeat(0));
     let records = message.take(12_000).flat_map(|byte| [0x16, 3, 1, 0, 1, byte]);
     let _ = std::io::Write::write_all(&mut raw.stream, &records.collect::<Vec<u8>>());
-    eventually("it is closed", || one.stats().half_open == 0);
+    wait_until("it is closed", || one.stats().half_open == 0);
 }
 
 #[test]
@@ -417,7 +419,7 @@ fn a_hello_that_trickles_in_ends_by_the_deadline() {
     let mut raw = Raw::connect(one.local_addrs()[0]);
     tls.complete_io(&mut raw.stream).expect("a handshake");
     raw.write(&[0x17, 3, 3, 0x40, 0]); // begins a record of 16 KiB
-    eventually("the slow connection is closed", || {
+    wait_until("the slow connection is closed", || {
         std::thread::sleep(Duration::from_millis(50));
         std::io::Write::write_all(&mut raw.stream, &[0]).is_err()
     });
@@ -470,6 +472,7 @@ fn a_member_that_is_added_during_the_handshake_of_an_impostor_keeps_its_place() 
     let (ca, real) = (TestCa::new(), SlowAcceptor::new());
     let (one, first) = member(1, without_timeouts(ca.options(host(1))));
     let one = Arc::new(one);
+
     // The impostor's certificate has passed its first check when the handler is asked.
     let (owner, urls) = (Arc::downgrade(&one), [real.url().replace("http", "https")]);
     *first.admit.lock() = Box::new(move |_| {
@@ -482,9 +485,10 @@ fn a_member_that_is_added_during_the_handshake_of_an_impostor_keeps_its_place() 
     let options = without_timeouts(ca.options(host(3))).backoff(HOUR, HOUR);
     let impostor = TcpTransport::new(identity, Vec::new(), options).expect("usable");
     let told = Recorder::new();
+
     impostor.start(told.clone()).expect("started");
     impostor.add_peer(1, &[url(&one)]).expect("a good url");
-    eventually("the refusal of both lanes", || {
+    wait_until("the refusal of both lanes", || {
         let stats = &impostor.stats().peers[&1];
         assert_eq!(stats.connects, 0, "the impostor was admitted");
         stats.connect_failures == 2

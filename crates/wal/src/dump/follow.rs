@@ -15,7 +15,7 @@ use crate::{Damage, Error, Lsn, SegmentId};
 /// Reads the batches of a log as they are written, from the oldest segment on.
 ///
 /// It takes no lock, writes nothing and starts no thread. Get one from [`Options::follow`](crate::Options::follow),
-/// call [`poll`](Self::poll) until it returns [`News::Nothing`], and poll again later.
+/// call [`poll`](Self::poll) until it returns [`FollowEvent::Nothing`], and poll again later.
 ///
 /// The reader keeps up when the writer rolls to a new segment, releases segments, or is killed and started again. The
 /// batches that it returns have been written, but may not be durable yet.
@@ -38,7 +38,7 @@ pub struct Follow {
 /// What [`Follow::poll`] found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum News {
+pub enum FollowEvent {
     /// The header of the next segment.
     Segment(Record),
     /// The next whole batch, in one record or several.
@@ -72,12 +72,12 @@ impl Follow {
         })
     }
 
-    /// Returns the next batch or header, or [`News::Nothing`]. Never waits.
+    /// Returns the next batch or header, or [`FollowEvent::Nothing`]. Never waits.
     ///
     /// # Errors
     /// [`Error::Corrupt`] where a frame is invalid and later frames are valid; [`Error::NotFound`] if the log is gone;
     /// [`Error::UnknownVersion`], [`Error::Io`]. Polling after an error tries the same position again.
-    pub fn poll(&mut self) -> Result<News, Error> {
+    pub fn poll(&mut self) -> Result<FollowEvent, Error> {
         let surveyed = match self.current.take() {
             Some(surveyed) => surveyed,
             None => match self.segment(self.at.segment())? {
@@ -90,10 +90,10 @@ impl Follow {
         }
 
         // Check for a batch before looking for the next segment: once that one has begun, this one is complete.
-        let Some(next) = self.at.segment().next() else { return Ok(News::Nothing) };
-        let Some(successor) = self.segment(next)? else { return Ok(News::Nothing) };
+        let Some(next) = self.at.segment().next() else { return Ok(FollowEvent::Nothing) };
+        let Some(successor) = self.segment(next)? else { return Ok(FollowEvent::Nothing) };
         let Some(first) = self.frame(&successor.segment, first_frame(next))? else {
-            return Ok(News::Nothing); // the segment is prepared and holds no frame
+            return Ok(FollowEvent::Nothing); // the segment is prepared and holds no frame
         };
         if self.chain == Some(first.prev) {
             self.at = first_frame(next);
@@ -112,28 +112,32 @@ impl Follow {
     }
 
     /// Shows the segment's header first, and `batch` if that was done. The next poll continues in this segment.
-    fn show_header_or_batch(&mut self, surveyed: Surveyed, batch: Vec<LinkedRecord>) -> News {
+    fn show_header_or_batch(
+        &mut self,
+        surveyed: Surveyed,
+        batch: Vec<LinkedRecord>,
+    ) -> FollowEvent {
         let news =
             if self.header_shown { self.show_batch(batch) } else { self.show_header(&surveyed) };
         self.current = Some(surveyed);
         news
     }
 
-    fn show_header(&mut self, surveyed: &Surveyed) -> News {
+    fn show_header(&mut self, surveyed: &Surveyed) -> FollowEvent {
         self.header_shown = true;
-        News::Segment(Record::of_segment(surveyed))
+        FollowEvent::Segment(Record::of_segment(surveyed))
     }
 
-    fn show_batch(&mut self, batch: Vec<LinkedRecord>) -> News {
+    fn show_batch(&mut self, batch: Vec<LinkedRecord>) -> FollowEvent {
         if let Some(last) = batch.last() {
             self.at = last.end;
             self.chain = Some(last.crc);
         }
-        News::Batch(batch.into_iter().map(|found| found.record).collect())
+        FollowEvent::Batch(batch.into_iter().map(|found| found.record).collect())
     }
 
     /// The segment being read is gone: continues with the oldest one.
-    fn skip_to_oldest(&mut self) -> Result<News, Error> {
+    fn skip_to_oldest(&mut self) -> Result<FollowEvent, Error> {
         let from = self.at;
         let to = first_frame(oldest(&*self.files.vfs, &self.dir)?);
         if to < from {
@@ -143,7 +147,7 @@ impl Follow {
         self.at = to;
         self.chain = None;
         self.header_shown = false;
-        Ok(News::Missed { from, to })
+        Ok(FollowEvent::Missed { from, to })
     }
 
     /// Opens a segment; `None` if it does not exist.

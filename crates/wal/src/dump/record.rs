@@ -169,7 +169,7 @@ impl Record {
             }
             Some(Kind::Metadata) => Content::Metadata { metadata: frame.metadata() },
             Some(Kind::Entries) => {
-                let entries = frame.entries().zip(frame.first_index..);
+                let entries = frame.entries().zip(frame.first_index..=u64::MAX);
                 let entries = entries.map(|((head, body), index)| {
                     let data = bytes.slice_ref(head.payload(body));
                     Entry { index, term: head.term, kind: head.kind, data }

@@ -3,11 +3,9 @@
 use std::ffi::OsString;
 use std::fmt;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-use bytes::Bytes;
 
 use super::Progress;
 use crate::vfs::{Access, File, Lock, Vfs};
@@ -58,6 +56,10 @@ fn read_only<T>() -> io::Result<T> {
 }
 
 impl Vfs for MeteredVfs {
+    fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
+        self.vfs.absolute(path)
+    }
+
     fn create_dir_all(&self, _: &Path) -> io::Result<()> {
         read_only()
     }
@@ -78,7 +80,15 @@ impl Vfs for MeteredVfs {
         read_only()
     }
 
+    fn rename_new(&self, _: &Path, _: &Path) -> io::Result<()> {
+        read_only()
+    }
+
     fn remove(&self, _: &Path) -> io::Result<()> {
+        read_only()
+    }
+
+    fn remove_dir(&self, _: &Path) -> io::Result<()> {
         read_only()
     }
 
@@ -124,10 +134,8 @@ impl File for MeteredFile {
         self.file.read_uncached_at(buf, offset)
     }
 
-    fn view(&self, offset: u64, len: usize) -> io::Result<Bytes> {
-        let view = self.file.view(offset, len)?;
-        self.meter.add(len);
-        Ok(view)
+    fn has_name(&self, path: &Path) -> io::Result<bool> {
+        self.file.has_name(path)
     }
 
     fn len(&self) -> io::Result<u64> {

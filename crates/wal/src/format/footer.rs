@@ -342,6 +342,7 @@ mod tests {
             let (trailer, terms) = read(&file, SEGMENT).expect("reads back");
             trailer.last(before, &terms)
         };
+
         let id = |term, index| Some(EntryId { term, index });
         assert_eq!(follow(10, 2, None, &[(10, 1)]), id(1, 11), "appended");
         assert_eq!(follow(8, 1, None, &[(8, 2)]), id(2, 8), "overwritten");

@@ -111,11 +111,13 @@ mod tests {
         let at = Lsn::new(segment, slot.offset());
         assert_eq!(Slot::decode(&bytes, key, at), SlotState::Valid(slot));
         assert_eq!(Slot::decode(&[0; Slot::LEN], key, at), SlotState::Empty);
+
         let elsewhere = [Lsn::new(segment, SLOT_OFFSETS[0]), Lsn::new(SegmentId(5), slot.offset())];
         for moved in elsewhere {
             assert_eq!(Slot::decode(&bytes, key, moved), SlotState::Damaged);
         }
         assert_eq!(Slot::decode(&bytes, ChecksumKey(2), at), SlotState::Damaged);
+
         for bit in 0..bytes.len() * 8 {
             let mut bad = bytes;
             bad[bit / 8] ^= 1 << (bit % 8);

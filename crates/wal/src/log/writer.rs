@@ -31,6 +31,8 @@ pub(crate) struct Writer {
     offset: u32,
     /// The checksum of the last frame, including staged ones.
     chain: u32,
+    /// The index of the log's last entry, so that an append need not lock the state for it.
+    last: u64,
     /// Frames to be written at `offset`.
     staging: Staging,
     /// The entries for which the active segment's footer needs space.
@@ -41,12 +43,13 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn new(active: Arc<Segment>, end: Position, counts: FooterCounts) -> Self {
-        let Position { lsn, chain, .. } = end;
+        let Position { lsn, chain, last } = end;
         let unreported = Unreported::default();
         Self {
             active,
             offset: lsn.offset(),
             chain,
+            last: last.index,
             staging: Staging::default(),
             counts,
             unreported,
@@ -68,18 +71,31 @@ impl Writer {
         self.check_metadata_size(inner, batch)?;
         self.reserve(inner, len, batch)?;
 
+        if batch.install.is_some() {
+            inner.commit.will_remove(0);
+        } else if let Some(first) = batch.entries.first().filter(|first| first.index <= self.last) {
+            inner.commit.will_remove(first.index - 1);
+        }
+
         let shares_payloads = len >= MIN_VECTORED_LEN;
-        self.write(
+        let (bytes, end) = self.write(
             inner,
             batch.entries,
             |encoder| encoder.batch(batch, shares_payloads),
             |state, offsets, end| state.apply(batch, offsets, end),
-        )
+        )?;
+
+        let counters = &inner.counters;
+        counters.appends.fetch_add(1, Ordering::Relaxed);
+        counters.entries.fetch_add(batch.entries.len() as u64, Ordering::Relaxed);
+        counters.bytes.fetch_add(bytes, Ordering::Relaxed);
+        Ok((bytes, end))
     }
 
     /// As [`append`](Self::append), for the removal of the entries after `last`.
     pub(crate) fn truncate(&mut self, inner: &Inner, last: EntryId) -> Result<(u64, Lsn), Error> {
         self.reserve(inner, TRUNCATION_LEN, &Batch::default())?;
+        inner.commit.will_remove(last.index);
         self.write(
             inner,
             &[],
@@ -127,6 +143,7 @@ impl Writer {
         // Before readers see the batch, so that their next sync covers it (W1).
         inner.commit.wrote(&self.active, Position { lsn, chain, last });
         drop(state);
+        self.last = last.index;
 
         let bytes = self.staging.len() as u64;
         self.staging.shrink_to(MAX_KEPT_STAGING);

@@ -4,12 +4,13 @@ use std::fs;
 use std::path::Path;
 
 use super::*;
+use crate::log::thread::RELEASE_LIMIT;
 use crate::{Batch, Entry, Options, SnapshotMark};
 
 const SEGMENT: u32 = 64 << 10;
 
 fn options() -> Options {
-    Options::new().segment_size(SEGMENT.into())
+    Options::new().segment_size(SEGMENT.into()).maintainer(false)
 }
 
 /// Appends `count` entries, of which five fill a segment.
@@ -48,12 +49,14 @@ fn reopened_first_index(dir: &Path) -> u64 {
 fn a_roll_wakes_the_maintainer() {
     let dir = tempfile::tempdir().expect("a directory");
     let log = options().create(dir.path(), b"").expect("created");
-    let maintainer = Maintainer::spawn(&log).expect("a thread");
-    let (wakeup, mut seen) = (Arc::clone(&maintainer.wakeup), 0);
-    wakeup.wait(&mut seen, Duration::ZERO);
+    let _maintainer = Maintainer::spawn(&log).expect("a thread");
+    let (inner, mut seen) = (Arc::clone(&log.inner), 0);
+    inner.wakeup.wait(&mut seen, Duration::ZERO);
     // This thread waits beside the maintainer, and has no regular check.
     let (sender, woken) = std::sync::mpsc::channel();
-    std::thread::spawn(move || sender.send(wakeup.wait(&mut seen, Duration::from_secs(3600))));
+    std::thread::spawn(move || {
+        sender.send(inner.wakeup.wait(&mut seen, Duration::from_secs(3600)))
+    });
     assert!(woken.recv_timeout(IDLE_CHECK_PERIOD).is_err(), "woken without a roll");
     append(&log, 1, 6);
     assert_eq!(log.stats().rolls, 1);

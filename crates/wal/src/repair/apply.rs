@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::remains::Remains;
-use super::{Cut, DropFront, Plan, Rebuild, Remedy, Weight};
+use super::damaged_files::DamagedFiles;
+use super::{Cut, DropFront, Plan, Rebuild, Remedy, Severity};
 use crate::format::FRAMES_START;
 use crate::segment::{Listing, Salvaged};
 use crate::vfs::{Access, BlockReader, Vfs};
@@ -70,13 +70,13 @@ pub struct Repaired {
 pub enum RepairError {
     /// The plan removes data that may have been acknowledged, and [`ApplyOptions::accept_loss`] is off. Nothing was
     /// changed.
-    #[error("the part to be cut off was {}", match weight {
-        Weight::Committed => "committed",
+    #[error("the part to be cut off was {}", match severity {
+        Severity::Committed => "committed",
         _ => "durable or is unreadable, and may have been acknowledged",
     })]
     Loss {
         /// The consequence of the loss.
-        weight: Weight,
+        severity: Severity,
     },
     /// The plan keeps nothing. Nothing was changed.
     #[error("nothing of the log can be kept")]
@@ -132,9 +132,9 @@ impl Plan {
             Remedy::Rebuild(rebuild) => rebuild.removed.clone(),
             Remedy::None => return Err(RepairError::NoRemedy),
         };
-        let weight = self.weight();
-        if weight > Weight::Nothing && !how.accept_loss {
-            return Err(RepairError::Loss { weight });
+        let severity = self.severity();
+        if severity > Severity::Nothing && !how.accept_loss {
+            return Err(RepairError::Loss { severity });
         }
 
         let copy = if touched.is_empty() { None } else { Some(self.back_up(&touched, how)?) };
@@ -273,9 +273,10 @@ fn cut_off(options: &Options, dir: &Path, cut: &Cut) -> Result<(), Error> {
 /// valid end of the log, so the next plan drops the front.
 fn replace_all(options: &Options, dir: &Path, rebuild: &Rebuild) -> Result<(), RepairError> {
     // The old segments are closed again before they are removed.
-    let remains = Remains::open(options, dir, &rebuild.removed)?.ok_or(RepairError::Changed)?;
-    rebuild.write(&remains)?;
-    drop(remains);
+    let damaged_files =
+        DamagedFiles::open(options, dir, &rebuild.removed)?.ok_or(RepairError::Changed)?;
+    rebuild.write(&damaged_files)?;
+    drop(damaged_files);
 
     let listing = Listing { segments: vec![rebuild.segment], ..Listing::default() };
     ReadOnly::read(options, dir, &listing)?;

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::damaged_files::DamagedFiles;
 use super::owner::Owner;
-use super::remains::Remains;
-use super::{Cut, DropFront, Lost, Remedy, Weight, rebuild};
+use super::{Cut, DropFront, Lost, Remedy, Severity, rebuild};
 use crate::format::{FRAMES_START, Frame, HeaderSearch, Kind, Position, is_zero, read_frame};
 use crate::segment::{Listing, Segment};
 use crate::state::State;
@@ -24,12 +24,12 @@ pub(super) fn remedy(
     intact: Option<&[SnapshotMark]>,
 ) -> Result<Remedy, Error> {
     let listing = Listing::read(&**options.files(), dir)?.unwrap_or_default();
-    let Some(remains) = Remains::open(options, dir, &listing.segments)? else {
+    let Some(damaged_files) = DamagedFiles::open(options, dir, &listing.segments)? else {
         return Ok(Remedy::None);
     };
 
-    let cut = Walk::read(&remains)?.cut(&listing.segments);
-    if let Some(cut) = cut.as_ref().filter(|cut| cut.lost.weight == Weight::Nothing) {
+    let cut = Walk::read(&damaged_files)?.cut(&listing.segments);
+    if let Some(cut) = cut.as_ref().filter(|cut| cut.lost.severity == Severity::Nothing) {
         return Ok(Remedy::Cut(cut.clone()));
     }
 
@@ -50,7 +50,7 @@ pub(super) fn remedy(
         }
     }
 
-    let rebuild = rebuild::instead_of(cut.as_ref(), &remains, intact)?;
+    let rebuild = rebuild::instead_of(cut.as_ref(), &damaged_files, intact)?;
     Ok(rebuild.or(cut.map(Remedy::Cut)).unwrap_or(Remedy::None))
 }
 
@@ -96,10 +96,10 @@ struct Walk {
 }
 
 impl Walk {
-    fn read(remains: &Remains<'_>) -> Result<Self, Error> {
+    fn read(damaged_files: &DamagedFiles<'_>) -> Result<Self, Error> {
         let mut walk = Self::default();
         let mut slots = BTreeMap::new();
-        for durable in remains.durable() {
+        for durable in damaged_files.durable() {
             slots.insert(durable.lsn, durable.chain);
             if durable.lsn > walk.proven {
                 walk.proven = durable.lsn;
@@ -107,13 +107,13 @@ impl Walk {
             }
         }
 
-        let mut expected = remains.ids.first().copied();
-        for (&id, salvaged) in &remains.found {
+        let mut expected = damaged_files.ids.first().copied();
+        for (&id, salvaged) in &damaged_files.found {
             let start = Lsn::new(id, 0);
             let size = salvaged.segment.size;
-            let mut bytes = remains.read(start, size)?;
+            let mut bytes = damaged_files.read(start, size)?;
             bytes.resize(size as usize, 0);
-            let damaged = salvaged.damaged || remains.has_unreadable(start);
+            let damaged = salvaged.damaged || damaged_files.has_unreadable(start);
 
             let mut from = FRAMES_START;
             if expected == Some(id) {
@@ -127,7 +127,7 @@ impl Walk {
             walk.search_tail(&salvaged.segment, &bytes, from);
         }
 
-        walk.lost.unseen = remains.may_lack_marks(walk.end.lsn, walk.proven);
+        walk.lost.unseen = damaged_files.may_lack_marks(walk.end.lsn, walk.proven);
         Ok(walk)
     }
 
@@ -155,7 +155,8 @@ impl Walk {
                 let Some(checkpoint) = frame.checkpoint() else { return false };
                 self.state.begin(&checkpoint);
             } else if frame.prev != chain {
-                return false;
+                // A frame of an earlier run may lie behind the segment's true end, as for a start.
+                return self.end.lsn.segment() == segment.id && batch.is_empty();
             }
 
             self.proven = self.proven.max(frame.mark);
@@ -266,12 +267,12 @@ impl Walk {
         lost.proven = self.proven;
         lost.commit = lost.commit.max(hard_state.commit);
         lost.entries = (self.last_lost > last.index).then(|| last.index + 1..=self.last_lost);
-        lost.weight = if self.proven <= end.lsn && !lost.unseen && !self.contradicted {
-            Weight::Nothing
+        lost.severity = if self.proven <= end.lsn && !lost.unseen && !self.contradicted {
+            Severity::Nothing
         } else if lost.commit > last.index {
-            Weight::Committed
+            Severity::Committed
         } else {
-            Weight::Acknowledged
+            Severity::Acknowledged
         };
 
         Some(Cut {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use super::{Cut, Doubt, DropFront, Finding, Lost, Plan, Rebuild, Remedy, Weight};
+use super::{Cut, Doubt, DropFront, Finding, Lost, Plan, Rebuild, Remedy, Severity};
 use crate::{Damage, SegmentId};
 
 /// Several lines: what is wrong, how it can be repaired, what is lost, and what to do instead.
@@ -70,14 +70,15 @@ impl fmt::Display for DropFront {
 
 impl fmt::Display for Rebuild {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { segment, removed, snapshot, last, hard_state, lost, doubts, weight, .. } = self;
+        let Self { segment, removed, snapshot, last, hard_state, lost, doubts, severity, .. } =
+            self;
         writeln!(f, "possible repair: rebuild the log from the snapshot of {snapshot}")?;
         writeln!(f, "  written: {segment}")?;
         writeln!(f, "  removed: {}", list(removed))?;
         let kept = entries(&(snapshot.index + 1..=last.index));
         writeln!(f, "  kept: what the snapshot holds, {kept}, {hard_state}")?;
 
-        if *weight == Weight::Nothing {
+        if *severity == Severity::Nothing {
             return writeln!(f, "  lost: nothing, if that snapshot is intact");
         }
         if let Some(lost) = lost {
@@ -95,7 +96,7 @@ impl fmt::Display for Rebuild {
             };
             writeln!(f, "  possibly lost: {what}")?;
         }
-        warn(f, *weight, lost.is_none())
+        warn(f, *severity, lost.is_none())
     }
 }
 
@@ -114,9 +115,9 @@ impl fmt::Display for Cut {
 
 impl fmt::Display for Lost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { records, bytes, entries: range, commit, hard_state, proven, unseen, weight } =
+        let Self { records, bytes, entries: range, commit, hard_state, proven, unseen, severity } =
             self;
-        if *weight == Weight::Nothing {
+        if *severity == Severity::Nothing {
             return writeln!(f, "  lost: nothing that was ever known to be durable");
         }
 
@@ -136,14 +137,14 @@ impl fmt::Display for Lost {
             writeln!(f, "  lost: the newest hard state, {state}")?;
         }
         writeln!(f, "  durable up to {proven} at least, committed up to index {commit} at least")?;
-        warn(f, *weight, *unseen)
+        warn(f, *severity, *unseen)
     }
 }
 
 /// Says what a loss means, and what to do instead.
-fn warn(f: &mut fmt::Formatter<'_>, weight: Weight, is_unseen: bool) -> fmt::Result {
-    let what = match weight {
-        Weight::Committed => "COMMITTED ENTRIES WOULD BE LOST.",
+fn warn(f: &mut fmt::Formatter<'_>, severity: Severity, is_unseen: bool) -> fmt::Result {
+    let what = match severity {
+        Severity::Committed => "COMMITTED ENTRIES WOULD BE LOST.",
         _ if is_unseen => {
             "WHAT WOULD BE LOST MAY HAVE BEEN DURABLE: IT MAY HAVE BEEN ACKNOWLEDGED, AND VOTES WITH IT."
         }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use super::damaged_files::{DamagedFiles, MAX_SEGMENT_LEN};
 use super::owner::{Owner, is_purge_mark, named_snapshot};
-use super::remains::{MAX_SEGMENT_LEN, Remains};
 use super::replay::Replay;
 use super::salvage::{Place, Salvage};
-use super::{Cut, Rebuild, Remedy, Weight};
+use super::{Cut, Rebuild, Remedy, Severity};
 use crate::format::{BLOCK, Checkpoint, Encoder, FRAME_HEADER, FRAMES_START, Position};
 use crate::format::{SegmentHeader, Slot, Staging, checkpoint_len, first_frame, read_entry};
 use crate::segment::Segment;
@@ -21,21 +21,21 @@ const FOOTER_PER_ENTRY: u64 = 4 + 16;
 /// The remedy that takes the place of `cut`, if that would give up a snapshot.
 pub(super) fn instead_of(
     cut: Option<&Cut>,
-    remains: &Remains<'_>,
+    damaged_files: &DamagedFiles<'_>,
     intact: Option<&[SnapshotMark]>,
 ) -> Result<Option<Remedy>, Error> {
-    let salvage = Salvage::read(remains)?;
+    let salvage = Salvage::read(damaged_files)?;
     let newest = salvage.marked().max().unwrap_or(0);
     let in_cut = cut.and_then(|cut| cut.snapshot).map_or(0, |id| id.index);
 
     let mut choices = Vec::new();
-    for mark in snapshots(&salvage, remains, intact)?.into_values().rev() {
+    for mark in snapshots(&salvage, damaged_files, intact)?.into_values().rev() {
         if in_cut >= newest.max(mark.index) {
             break;
         }
-        let Some(replay) = Replay::after(mark.id(), &salvage, remains)? else { continue };
+        let Some(replay) = Replay::after(mark.id(), &salvage, damaged_files)? else { continue };
         let is_marked = salvage.marked().any(|index| index == mark.index);
-        let rebuild = Rebuild::new(mark, replay, &salvage, remains);
+        let rebuild = Rebuild::new(mark, replay, &salvage, damaged_files);
         // A snapshot that only the caller names must not turn a possible cut into a refusal.
         if in_cut < newest || rebuild.fits() {
             choices.push(rebuild);
@@ -46,7 +46,7 @@ pub(super) fn instead_of(
     }
 
     // The newest snapshot is the best, unless the log never recorded it, and loses nothing with an older one.
-    let best = choices.into_iter().min_by_key(|rebuild| rebuild.weight > Weight::Nothing);
+    let best = choices.into_iter().min_by_key(|rebuild| rebuild.severity > Severity::Nothing);
     Ok(best.map(|rebuild| {
         let has_owner = salvage.metadata().is_some();
         if has_owner && rebuild.fits() { Remedy::Rebuild(rebuild) } else { Remedy::None }
@@ -56,11 +56,11 @@ pub(super) fn instead_of(
 /// The snapshots from which the log can begin, by index.
 fn snapshots(
     salvage: &Salvage,
-    remains: &Remains<'_>,
+    damaged_files: &DamagedFiles<'_>,
     intact: Option<&[SnapshotMark]>,
 ) -> Result<BTreeMap<u64, SnapshotMark>, Error> {
     let named = match salvage.metadata().and_then(|bytes| named_snapshot(bytes)) {
-        Some(mark) if has_intact_file(remains, &mark)? => Some(mark),
+        Some(mark) if has_intact_file(damaged_files, &mark)? => Some(mark),
         _ => None,
     };
 
@@ -78,10 +78,10 @@ fn snapshots(
 }
 
 /// Whether the directory `snap` beside the log has the snapshot of `mark`, and it reads back.
-fn has_intact_file(remains: &Remains<'_>, mark: &SnapshotMark) -> Result<bool, Error> {
+fn has_intact_file(damaged_files: &DamagedFiles<'_>, mark: &SnapshotMark) -> Result<bool, Error> {
     let name = format!("{}.snap", SnapshotId::new(mark.index, mark.term));
-    let path = remains.dir.with_file_name("snap").join(name);
-    let reader = SnapshotReader::open(&**remains.options.files(), &path);
+    let path = damaged_files.dir.with_file_name("snap").join(name);
+    let reader = SnapshotReader::open(&**damaged_files.options.files(), &path);
     match reader.and_then(SnapshotReader::verify) {
         // The file may be intact (W16).
         Err(snapshot::Error::Io { op, path, source }) if is_eio(&source) => {
@@ -92,27 +92,32 @@ fn has_intact_file(remains: &Remains<'_>, mark: &SnapshotMark) -> Result<bool, E
 }
 
 impl Rebuild {
-    fn new(mark: SnapshotMark, replay: Replay, salvage: &Salvage, remains: &Remains<'_>) -> Self {
+    fn new(
+        mark: SnapshotMark,
+        replay: Replay,
+        salvage: &Salvage,
+        damaged_files: &DamagedFiles<'_>,
+    ) -> Self {
         let last = replay.last();
-        let weight = if replay.doubts.is_empty() {
-            Weight::Nothing
+        let severity = if replay.doubts.is_empty() {
+            Severity::Nothing
         } else if replay.committed > last.index {
-            Weight::Committed
+            Severity::Committed
         } else {
-            Weight::Acknowledged
+            Severity::Acknowledged
         };
 
         // One number stays free, so that the log is refused for as long as any old segment is left.
-        let used = remains.ids.iter().copied().fold(salvage.proven.segment(), Ord::max);
+        let used = damaged_files.ids.iter().copied().fold(salvage.proven.segment(), Ord::max);
         Self {
             segment: SegmentId(used.0.saturating_add(2)),
-            removed: remains.ids.to_vec(),
+            removed: damaged_files.ids.to_vec(),
             snapshot: mark.id(),
             last,
             hard_state: replay.hard_state,
             lost: (replay.end > last.index).then(|| last.index + 1..=replay.end),
             doubts: replay.doubts.into_iter().collect(),
-            weight,
+            severity,
             conf: mark.conf,
             metadata: replay.metadata,
             entries: replay.entries,
@@ -145,23 +150,25 @@ impl Rebuild {
     }
 
     /// Creates the new segment, durably and in one step.
-    pub(super) fn write(&self, remains: &Remains<'_>) -> Result<(), Error> {
-        let sizes = remains.found.values().map(|salvaged| salvaged.segment.size);
+    pub(super) fn write(&self, damaged_files: &DamagedFiles<'_>) -> Result<(), Error> {
+        let sizes = damaged_files.found.values().map(|salvaged| salvaged.segment.size);
         let size = sizes.fold(self.len() as u32, Ord::max);
         let header =
-            SegmentHeader { log_id: remains.key.0, id: self.segment, size, recycled: false };
-        let files = remains.options.segment_files(Access::Read);
-        Segment::create_filled(&files, remains.dir, header, |file| self.fill(remains, file))
+            SegmentHeader { log_id: damaged_files.key.0, id: self.segment, size, recycled: false };
+        let files = damaged_files.options.segment_files(Access::Read);
+        Segment::create_filled(&files, damaged_files.dir, header, |file| {
+            self.fill(damaged_files, file)
+        })
     }
 
-    fn fill(&self, remains: &Remains<'_>, file: &dyn File) -> io::Result<()> {
+    fn fill(&self, damaged_files: &DamagedFiles<'_>, file: &dyn File) -> io::Result<()> {
         let mut end = Position { lsn: first_frame(self.segment), chain: 0, last: self.last };
         let mut staging = Staging::default();
         let mut write = |encode: &dyn Fn(&mut Encoder<'_>)| {
             staging.clear();
             // The file gets its name only when it is durable, so each frame can vouch for those before it.
             let at = end.lsn;
-            let mut encoder = Encoder::new(&mut staging, remains.key, at, end.chain, at);
+            let mut encoder = Encoder::new(&mut staging, damaged_files.key, at, end.chain, at);
             encode(&mut encoder);
             (end.lsn, end.chain) = encoder.end();
             file.write_all_at(staging.whole().unwrap_or_default(), at.offset().into())
@@ -170,20 +177,20 @@ impl Rebuild {
         let shares_payloads = false;
         write(&|encoder| encoder.checkpoint(&self.checkpoint()))?;
         for place in &self.entries {
-            let entry = [read(remains, place).map_err(io::Error::other)?];
+            let entry = [read(damaged_files, place).map_err(io::Error::other)?];
             write(&|encoder| encoder.batch(&Batch::of(&entry), shares_payloads))?;
         }
         write(&|encoder| encoder.batch(&Batch::hard_state(self.hard_state), shares_payloads))?;
 
         let slot = Slot { counter: 1, durable: end, clean: false };
-        file.write_all_at(&slot.encode(remains.key, self.segment), slot.offset().into())
+        file.write_all_at(&slot.encode(damaged_files.key, self.segment), slot.offset().into())
     }
 }
 
 /// Reads an entry, and checks it again, because it is about to get a new checksum.
-fn read(remains: &Remains<'_>, place: &Place) -> Result<Entry, Error> {
-    let bytes = bytes::Bytes::from(remains.read(place.lsn, place.end().offset())?);
-    let (term, kind, payload) = read_entry(&bytes, remains.key, place.lsn, place.id.index)
+fn read(damaged_files: &DamagedFiles<'_>, place: &Place) -> Result<Entry, Error> {
+    let bytes = bytes::Bytes::from(damaged_files.read(place.lsn, place.end().offset())?);
+    let (term, kind, payload) = read_entry(&bytes, damaged_files.key, place.lsn, place.id.index)
         .map_err(|fault| Error::corrupt(fault.at.segment(), fault.at.offset(), fault.damage))?;
     Ok(Entry::new(place.id.index, term, kind, bytes.slice(payload)))
 }

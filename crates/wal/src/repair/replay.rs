@@ -10,8 +10,8 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::Doubt;
+use super::damaged_files::DamagedFiles;
 use super::owner::{Owner, without_confs_after};
-use super::remains::Remains;
 use super::salvage::{Place, Record, Salvage, search_entries};
 use crate::{EntryId, Error, HardState, Lsn};
 
@@ -50,7 +50,7 @@ impl Replay {
     pub(super) fn after(
         base: EntryId,
         salvage: &Salvage,
-        remains: &Remains<'_>,
+        damaged_files: &DamagedFiles<'_>,
     ) -> Result<Option<Self>, Error> {
         let mut replay = Self { base, ..Self::default() };
         for record in &salvage.records {
@@ -67,11 +67,11 @@ impl Replay {
                 Record::HardState(None) => replay.doubts.extend([Doubt::HardState]),
                 Record::Entry(place) => replay.entry(*place),
                 Record::DamagedEntries { first, last, body } => {
-                    replay.damaged_entries(remains, *first, *last, body)?;
+                    replay.damaged_entries(damaged_files, *first, *last, body)?;
                 }
                 Record::End { index, term } => replay.end_at(*index, *term),
                 Record::Mark { index, installs } => replay.mark(*index, *installs, salvage.owner),
-                Record::Gap(bytes) => replay.gap(remains, bytes)?,
+                Record::Gap(bytes) => replay.gap(damaged_files, bytes)?,
             }
         }
 
@@ -152,7 +152,7 @@ impl Replay {
 
     fn damaged_entries(
         &mut self,
-        remains: &Remains<'_>,
+        damaged_files: &DamagedFiles<'_>,
         first: u64,
         last: u64,
         body: &Range<Lsn>,
@@ -160,7 +160,7 @@ impl Replay {
         let continues = self.continue_after(first.saturating_sub(1), None);
         if continues && last > self.base.index {
             let next = self.last().index + 1;
-            self.entries.extend(search_entries(remains, body, next, next - first)?);
+            self.entries.extend(search_entries(damaged_files, body, next, next - first)?);
             if self.last().index < last {
                 self.interrupt(self.last().index);
             }
@@ -169,11 +169,11 @@ impl Replay {
         Ok(())
     }
 
-    fn gap(&mut self, remains: &Remains<'_>, bytes: &Range<Lsn>) -> Result<(), Error> {
+    fn gap(&mut self, damaged_files: &DamagedFiles<'_>, bytes: &Range<Lsn>) -> Result<(), Error> {
         self.doubts.extend([Doubt::HardState, Doubt::Metadata, Doubt::Snapshot]);
         self.distrust_uncommitted();
 
-        let found = search_entries(remains, bytes, self.last().index.saturating_add(1), 0)?;
+        let found = search_entries(damaged_files, bytes, self.last().index.saturating_add(1), 0)?;
         for place in &found {
             self.entry(*place);
         }

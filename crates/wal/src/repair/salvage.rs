@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::damaged_files::DamagedFiles;
 use super::owner::{Owner, named_snapshot};
-use super::remains::Remains;
 use crate::format::{
     ChecksumKey, FRAME_HEADER, FRAMES_START, FooterState, Frame, HeaderSearch, Kind, Trailer,
     entry_len, is_zero, read_entry, read_frame, read_frame_header, u64_at,
@@ -77,19 +77,19 @@ pub(super) struct Salvage {
 }
 
 impl Salvage {
-    pub(super) fn read(remains: &Remains<'_>) -> Result<Self, Error> {
-        let slots: BTreeMap<_, _> = remains.durable().map(|at| (at.lsn, at.chain)).collect();
-        let newest = remains.durable().max_by_key(|at| at.lsn).unwrap_or_default();
+    pub(super) fn read(damaged_files: &DamagedFiles<'_>) -> Result<Self, Error> {
+        let slots: BTreeMap<_, _> = damaged_files.durable().map(|at| (at.lsn, at.chain)).collect();
+        let newest = damaged_files.durable().max_by_key(|at| at.lsn).unwrap_or_default();
         let mut salvage = Self { proven: newest.lsn, ..Self::default() };
-        for &id in remains.ids {
-            salvage.segment(remains, id, &slots)?;
+        for &id in damaged_files.ids {
+            salvage.segment(damaged_files, id, &slots)?;
         }
 
         let end = salvage.drop_torn_tail();
         if newest.lsn == end {
             salvage.ends_with(newest.last);
         }
-        if remains.may_lack_marks(end, salvage.proven) {
+        if damaged_files.may_lack_marks(end, salvage.proven) {
             salvage.records.push(Record::Gap(end..end));
         }
         Ok(salvage)
@@ -113,12 +113,12 @@ impl Salvage {
 
     fn segment(
         &mut self,
-        remains: &Remains<'_>,
+        damaged_files: &DamagedFiles<'_>,
         id: SegmentId,
         slots: &BTreeMap<Lsn, u32>,
     ) -> Result<(), Error> {
-        let bytes = remains.read(Lsn::new(id, 0), u32::MAX)?;
-        let key = remains.key;
+        let bytes = damaged_files.read(Lsn::new(id, 0), u32::MAX)?;
+        let key = damaged_files.key;
 
         let mut at = FRAMES_START;
         while !is_zero(bytes.get(at as usize..).unwrap_or_default())
@@ -236,23 +236,23 @@ impl Salvage {
 /// The consecutive intact entries from `index` on, among damaged bytes that are expected to begin with `preceding`
 /// other entries. An entry's checksum proves its index and its position, so it needs no frame.
 pub(super) fn search_entries(
-    remains: &Remains<'_>,
+    damaged_files: &DamagedFiles<'_>,
     within: &Range<Lsn>,
     index: u64,
     preceding: u64,
 ) -> Result<Vec<Place>, Error> {
     let segments = within.start.segment()..=within.end.segment();
-    for &id in remains.ids.iter().filter(|id| segments.contains(id)) {
+    for &id in damaged_files.ids.iter().filter(|id| segments.contains(id)) {
         let from = within.start.max(Lsn::new(id, FRAMES_START));
-        let bytes = remains.read(from, within.end.min(Lsn::new(id, u32::MAX)).offset())?;
+        let bytes = damaged_files.read(from, within.end.min(Lsn::new(id, u32::MAX)).offset())?;
 
         let first = offsets(&bytes, preceding)
-            .find_map(|at| entry_at(&bytes, from, remains.key, at, index));
+            .find_map(|at| entry_at(&bytes, from, damaged_files.key, at, index));
         let Some(first) = first else { continue };
 
         let places = std::iter::successors(Some(first), |place| {
             let at = (place.end().offset() - from.offset()) as usize;
-            entry_at(&bytes, from, remains.key, at, place.id.index.checked_add(1)?)
+            entry_at(&bytes, from, damaged_files.key, at, place.id.index.checked_add(1)?)
         });
         return Ok(places.collect());
     }

@@ -211,10 +211,17 @@ impl SegmentFile {
 
     /// A view for a reader to keep, or `None` if the bytes have to be read with `pread`. It opens no file.
     #[inline]
+    #[expect(unsafe_code, reason = "a view of a mapped file")]
     pub(super) fn view(&self, offset: u32, len: u32) -> io::Result<Option<Bytes>> {
         let view = match &*self.slot.read() {
             Some(Handle { file, is_newest: true }) if self.files.admit_view() => {
-                file.view(offset.into(), len as usize)
+                // SAFETY: the index names only bytes that were written completely and are never written again. A file
+                // becomes another segment only when `File::is_viewed` says that no view is held: the reference count
+                // tells for this handle, and the shared lock on the file for every other, in this process or another.
+                // `PacedVfs` shortens no file that has this lock. The log's own lock excludes a second writer. One case
+                // remains: if the file is written or truncated behind the log's back, bytes under a checksum change,
+                // or a read raises SIGBUS.
+                unsafe { file.view(offset.into(), len as usize) }
             }
             _ => return Ok(None),
         };

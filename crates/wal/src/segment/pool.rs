@@ -221,15 +221,37 @@ impl Pool {
     /// The next segment, and whether it was prepared; if not, this call created it.
     pub(crate) fn take(&self) -> Result<(Arc<Segment>, bool), Error> {
         self.has_rolled.store(true, Ordering::Relaxed);
-        if let Some(segment) = self.ready.lock().pop_front() {
-            return Ok((segment, true));
+        let ready = self.ready.lock().pop_front();
+        if let Some(segment) = ready {
+            return Ok((self.named(segment)?, true));
         }
 
         let mut next = self.urgently(|| self.next.lock()); // waits for a preparation that is under way
-        if let Some(segment) = self.ready.lock().pop_front() {
-            return Ok((segment, true));
+        let ready = self.ready.lock().pop_front();
+        if let Some(segment) = ready {
+            return Ok((self.named(segment)?, true));
         }
         Ok((self.make(&mut next, || Urgency::Awaited)?, false))
+    }
+
+    /// The prepared `segment`, or a new one in its place if it was deleted while it waited (W10). A name that another
+    /// file has taken is not reused.
+    fn named(&self, segment: Arc<Segment>) -> Result<Arc<Segment>, Error> {
+        let Some(path) = segment.lost_name().map(PathBuf::from) else { return Ok(segment) };
+        self.lock.check()?;
+        let id = segment.id;
+        drop(segment); // frees its space
+
+        log::warn!(
+            "{} was deleted before the log has reached it, and is made again",
+            path.display()
+        );
+        let made = self.layout.make(id, &[], || Urgency::Awaited);
+        let durable = made.and_then(|made| self.layout.sync_dir().map(|()| made));
+        durable.map(Arc::new).map_err(|error| {
+            log::error!("{} cannot be made again: {error:?}", path.display());
+            Error::Displaced { path }
+        })
     }
 
     /// Prepares segments until [`READY`] are ready; returns how many it prepared.
@@ -262,6 +284,10 @@ impl Pool {
         self.is_closing.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn is_closing(&self) -> bool {
+        self.is_closing.load(Ordering::Relaxed)
+    }
+
     /// Runs `work`, for which an append waits. Meanwhile, segments get no more zeros.
     pub(crate) fn urgently<T>(&self, work: impl FnOnce() -> T) -> T {
         self.waiting.fetch_add(1, Ordering::Relaxed);
@@ -273,7 +299,7 @@ impl Pool {
     fn urgency(&self) -> Urgency {
         // A new log has no segment ready either, but nothing shows yet that its appends outrun the zeros.
         let is_behind = self.has_rolled.load(Ordering::Relaxed) && self.ready.lock().is_empty();
-        if self.is_closing.load(Ordering::Relaxed) {
+        if self.is_closing() {
             Urgency::Unwanted
         } else if is_behind || self.waiting.load(Ordering::Relaxed) > 0 {
             Urgency::Awaited

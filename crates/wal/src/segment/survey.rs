@@ -59,7 +59,7 @@ impl Listing {
                     io::ErrorKind::InvalidData,
                     advice,
                 )));
-            } else if text != LOCK && text != "lost+found" && !text.ends_with(".id") {
+            } else if ![LOCK, "lost+found", "owner"].contains(&text) && !text.ends_with(".id") {
                 listing.unknown.push(name);
             }
         }

@@ -97,11 +97,6 @@ pub(super) fn file_len(content: u64) -> Option<u64> {
     content.checked_add(heads)?.checked_add((HEADER + FOOTER) as u64)
 }
 
-/// The position in the file of the chunk whose content begins at `start`.
-pub(super) fn chunk_position(start: u64) -> u64 {
-    HEADER as u64 + start / CHUNK as u64 * CHUNK_HEAD as u64 + start
-}
-
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
     let mut word = [0; 4];
     word.copy_from_slice(&bytes[at..at + 4]);

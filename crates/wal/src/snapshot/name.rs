@@ -81,6 +81,7 @@ mod tests {
             assert_eq!(format(id, kind), name);
             assert_eq!(parse(OsStr::new(&name)), Some((id, kind)));
         }
+
         for other in [
             "",
             ".snap",

@@ -3,8 +3,6 @@
 use std::io::{self, BufRead, IoSliceMut, Read};
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
-
 use super::format::{self, BadHeader, CHUNK, CHUNK_HEAD, ChecksumKey, FOOTER, HEADER};
 use super::store::Pin;
 use super::{Damage, Error, SnapshotFile};
@@ -150,38 +148,9 @@ impl SnapshotReader {
         Ok(self.description)
     }
 
-    /// A copy of the `len` bytes of content from `offset` on. `None` if this reader has not reached them yet, or if
-    /// they cross a multiple of 64 KiB, where the file has a checksum.
-    ///
-    /// Each call reads and verifies those 64 KiB again, so prefer the bytes that `read` returns.
-    ///
-    /// # Errors
-    /// [`Error::Corrupt`] if the file has changed; [`Error::Io`].
-    pub fn view(&self, offset: u64, len: usize) -> Result<Option<Bytes>, Error> {
-        let verified = self.description.len - self.left;
-        let is_verified = offset.checked_add(len as u64).is_some_and(|end| end <= verified);
-        let within = (offset % CHUNK as u64) as usize;
-        if !is_verified || len > CHUNK - within {
-            return Ok(None);
-        }
-        if len == 0 {
-            return Ok(Some(Bytes::new())); // at the end of the content there may be no chunk
-        }
-
-        let start = offset - within as u64;
-        let mut chunk = Vec::new();
-        self.read_chunk(format::chunk_position(start), self.description.len - start, &mut chunk)?;
-        Ok(Some(Bytes::copy_from_slice(&chunk[CHUNK_HEAD + within..][..len])))
-    }
-
-    /// Reads and verifies the chunk at `offset` in the file, with `left` bytes of content from there on. Returns the
-    /// checksum of its data.
-    fn read_chunk(
-        &self,
-        offset: u64,
-        left: u64,
-        chunk: &mut Vec<u8>,
-    ) -> Result<crc32fast::Hasher, Error> {
+    /// Reads and verifies the next chunk. Returns the checksum of its data.
+    fn read_chunk(&self, chunk: &mut Vec<u8>) -> Result<crc32fast::Hasher, Error> {
+        let Self { offset, left, .. } = *self;
         let len = usize::try_from(left).map_or(CHUNK, |left| left.min(CHUNK));
         chunk.resize(CHUNK_HEAD + len, 0);
         read(BlockReader { vfs: None, path: &self.path, file: &*self.file }, chunk, offset)?;
@@ -214,7 +183,7 @@ impl SnapshotReader {
         // Takes the chunk out of `self`, so that a failure half-way leaves nothing to give out.
         let mut chunk = std::mem::take(&mut self.chunk);
         self.consumed = 0;
-        let data_crc = self.read_chunk(self.offset, self.left, &mut chunk)?;
+        let data_crc = self.read_chunk(&mut chunk)?;
         let len = chunk.len() - CHUNK_HEAD;
 
         let mut crc = self.crc.clone();

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use super::format::CHUNK;
 use super::name::{self, Kind};
-use super::{Damage, Error, SnapshotFile, SnapshotId, SnapshotReader, SnapshotWriter};
-use crate::vfs::{RealVfs, Vfs, is_eio};
+use super::{Damage, Error, Place, SnapshotFile, SnapshotId, SnapshotReader, SnapshotWriter};
+use crate::vfs::{RealVfs, Vfs, is_eio, is_out_of_descriptors};
 
 /// How to open a [`SnapshotStore`].
 #[derive(Clone, Debug)]
@@ -106,8 +106,9 @@ impl Options {
             }
         }
 
+        let place = Place::of(&*vfs, &dir);
         let directory =
-            SnapshotDir { vfs, sync, read_only, dir, unknown, state: Mutex::new(state) };
+            SnapshotDir { vfs, sync, read_only, dir, place, unknown, state: Mutex::new(state) };
         if !read_only {
             // The last process may have died between renaming a file and syncing the directory.
             directory.sync_dir()?;
@@ -135,6 +136,7 @@ struct SnapshotDir {
     sync: bool,
     read_only: bool,
     dir: PathBuf,
+    place: Place,
     unknown: Vec<OsString>,
     /// Never locked during disk operations.
     state: Mutex<Catalog>,
@@ -198,13 +200,15 @@ impl SnapshotStore {
         &self.directory.unknown
     }
 
-    /// Begins a snapshot that replaces the log up to the entry with this index and term.
+    /// Begins a snapshot that replaces the log up to the entry with this index and term. A directory that was deleted
+    /// is made again, unless its parent or its file system is gone too.
     ///
     /// # Errors
     /// [`Error::Busy`] while another one of the same index and term is being written or purged; [`Error::Io`];
     /// [`Error::Poisoned`].
     pub fn create(&self, index: u64, term: u64) -> Result<SnapshotWriter, Error> {
         self.directory.check_writable()?;
+        self.directory.restore()?;
         SnapshotWriter::new(Claim::new(&self.directory, SnapshotId { index, term })?)
     }
 
@@ -229,6 +233,21 @@ impl SnapshotStore {
     #[must_use]
     pub fn list(&self) -> Vec<SnapshotId> {
         self.directory.state.lock().files.iter().rev().copied().collect()
+    }
+
+    /// The listed snapshots whose files another program has deleted. Save a new one if your log depends on one of them.
+    /// Makes the directory again as [`create`](Self::create) does, and finds none while that fails.
+    #[must_use]
+    pub fn lost(&self) -> Vec<SnapshotId> {
+        let directory = &*self.directory;
+        let mut lost = self.list();
+        lost.retain(|id| {
+            let found = directory.vfs.device(&directory.path(*id, Kind::Whole));
+            found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        });
+
+        let can_save = || directory.check_writable().and_then(|()| directory.restore()).is_ok();
+        if lost.is_empty() || can_save() { lost } else { Vec::new() }
     }
 
     /// The newest snapshot that is intact to its last byte and has a mark in the log. `has_mark` is called with index
@@ -336,6 +355,10 @@ impl SnapshotDir {
         if self.read_only { Err(Error::io("write to", &self.dir)(refused)) } else { Ok(()) }
     }
 
+    fn restore(&self) -> Result<(), Error> {
+        self.place.restore(&*self.vfs).map(drop).map_err(Error::io("use", &self.dir))
+    }
+
     fn set_aside(&self, id: SnapshotId) -> Result<(), Error> {
         self.state.lock().files.remove(&id);
         let from = self.path(id, Kind::Whole);
@@ -355,7 +378,10 @@ impl SnapshotDir {
             return Ok(());
         }
         self.vfs.sync_dir(&self.dir).map_err(|source| {
-            self.state.lock().poisoned |= !crate::vfs::is_out_of_descriptors(&source);
+            // If the directory could not be opened, no sync has begun (W22).
+            let is_unopened =
+                source.kind() == io::ErrorKind::NotFound || is_out_of_descriptors(&source);
+            self.state.lock().poisoned |= !is_unopened;
             Error::io("sync", &self.dir)(source)
         })
     }

@@ -33,6 +33,13 @@ impl SimDisk {
         done
     }
 
+    /// It is not traced, since the log asks by the clock, and a run must be repeatable.
+    fn is_named(&self, file: FileId, path: &Path) -> io::Result<bool> {
+        let machine = self.machine();
+        machine.powered()?;
+        Ok(find(&machine, path).is_ok_and(|named| named == file))
+    }
+
     fn file(&self, path: &Path, id: FileId, access: Access) -> SimFile {
         *self.machine().open.entry(id).or_default() += 1;
         SimFile { disk: self.clone(), path: path.to_owned(), id, access }
@@ -40,6 +47,10 @@ impl SimDisk {
 }
 
 impl Vfs for SimDisk {
+    fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
+        Ok(path.to_owned()) // there is no working directory
+    }
+
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let missing: Vec<_> = {
             let machine = self.machine();
@@ -63,20 +74,14 @@ impl Vfs for SimDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.run_on_name(Op::Rename, to, |machine| rename(machine, from, to))
+    }
+
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.run_on_name(Op::Rename, to, |machine| {
             find(machine, from)?;
-            let ((dir, from), (other, to)) = (split(from)?, split(to)?);
-            if dir != other {
-                return Err(io::Error::new(
-                    io::ErrorKind::Unsupported,
-                    "SimDisk renames within a directory",
-                ));
-            }
-            machine.change(Change::Rename {
-                dir: dir.to_owned(),
-                from: from.to_owned(),
-                to: to.to_owned(),
-            })
+            check_unused(machine, to)?;
+            rename(machine, from, to)
         })
     }
 
@@ -88,15 +93,20 @@ impl Vfs for SimDisk {
         })
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
-        self.run_on_name(Op::List, dir, |machine| {
-            let dirs = &machine.state.dirs;
-            let files = dirs.get(dir).ok_or(io::ErrorKind::NotFound)?.live.keys().cloned();
-            let below = dirs.keys().filter(|d| d.parent() == Some(dir));
-            let below: BTreeSet<_> =
-                below.filter_map(|d| Some(d.file_name()?.to_owned())).collect();
-            Ok(files.chain(below).collect())
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        self.run_on_name(Op::Remove, dir, |machine| {
+            if find(machine, dir).is_ok() {
+                return Err(io::ErrorKind::NotADirectory.into());
+            }
+            if !list(machine, dir)?.is_empty() {
+                return Err(io::ErrorKind::DirectoryNotEmpty.into());
+            }
+            machine.change(Change::RemoveDir(dir.to_owned()))
         })
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
+        self.run_on_name(Op::List, dir, |machine| list(machine, dir))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
@@ -110,26 +120,34 @@ impl Vfs for SimDisk {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         self.run_on_name(Op::Lock, path, |machine| {
-            if machine.locks.contains(path) {
-                return Err(io::ErrorKind::WouldBlock.into());
-            }
             let file = match find(machine, path) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => create(machine, path)?,
                 found => found?,
             };
+            if machine.locks.contains(&file) {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+
             machine.change(Change::SetLen { file, len: 0 })?;
             machine.change(Change::Write {
                 file,
                 offset: 0,
                 data: std::process::id().to_string().into(),
             })?;
-            machine.locks.insert(path.to_owned());
-            Ok(Box::new(SimLock { disk: self.clone(), path: path.to_owned() }) as Box<dyn Lock>)
+            machine.locks.insert(file);
+            Ok(Box::new(SimLock { disk: self.clone(), path: path.to_owned(), file })
+                as Box<dyn Lock>)
         })
     }
 
     fn is_locked(&self, path: &Path) -> io::Result<bool> {
-        Ok(self.machine().locks.contains(path))
+        let machine = self.machine();
+        machine.powered()?;
+        Ok(find(&machine, path).is_ok_and(|file| machine.locks.contains(&file)))
+    }
+
+    fn is_simulated(&self) -> bool {
+        true
     }
 }
 
@@ -142,11 +160,36 @@ fn find(machine: &Machine, path: &Path) -> io::Result<FileId> {
     machine.state.file(dir, name).ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
-fn create(machine: &mut Machine, path: &Path) -> io::Result<FileId> {
-    let (dir, name) = split(path)?;
+fn list(machine: &Machine, dir: &Path) -> io::Result<Vec<OsString>> {
+    let dirs = &machine.state.dirs;
+    let files = dirs.get(dir).ok_or(io::ErrorKind::NotFound)?.live.keys().cloned();
+    let below = dirs.keys().filter(|d| d.parent() == Some(dir));
+    let below: BTreeSet<_> = below.filter_map(|d| Some(d.file_name()?.to_owned())).collect();
+    Ok(files.chain(below).collect())
+}
+
+fn check_unused(machine: &Machine, path: &Path) -> io::Result<()> {
     if find(machine, path).is_ok() || machine.state.dirs.contains_key(path) {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
+    Ok(())
+}
+
+fn rename(machine: &mut Machine, from: &Path, to: &Path) -> io::Result<()> {
+    find(machine, from)?;
+    let ((dir, from), (other, to)) = (split(from)?, split(to)?);
+    if dir != other {
+        return Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            "SimDisk renames within a directory",
+        ));
+    }
+    machine.change(Change::Rename { dir: dir.to_owned(), from: from.to_owned(), to: to.to_owned() })
+}
+
+fn create(machine: &mut Machine, path: &Path) -> io::Result<FileId> {
+    let (dir, name) = split(path)?;
+    check_unused(machine, path)?;
     if !machine.state.dirs.contains_key(dir) {
         return Err(io::ErrorKind::NotFound.into());
     }
@@ -301,12 +344,17 @@ impl File for SimFile {
         self.read(offset, buf.len(), |bytes| buf.copy_from_slice(bytes))
     }
 
-    fn view(&self, offset: u64, len: usize) -> io::Result<Bytes> {
+    #[expect(unsafe_code, reason = "a view of a mapped file")]
+    unsafe fn view(&self, offset: u64, len: usize) -> io::Result<Bytes> {
         self.read(offset, len, Bytes::copy_from_slice)
     }
 
     fn is_viewed(&mut self) -> bool {
         false // views are copies
+    }
+
+    fn has_name(&self, path: &Path) -> io::Result<bool> {
+        self.disk.is_named(self.id, path)
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -354,12 +402,17 @@ impl File for SimFile {
 struct SimLock {
     disk: SimDisk,
     path: PathBuf,
+    file: FileId,
 }
 
-impl Lock for SimLock {}
+impl Lock for SimLock {
+    fn is_in_place(&self) -> io::Result<bool> {
+        self.disk.is_named(self.file, &self.path)
+    }
+}
 
 impl Drop for SimLock {
     fn drop(&mut self) {
-        self.disk.machine().locks.remove(&self.path);
+        self.disk.machine().locks.remove(&self.file);
     }
 }

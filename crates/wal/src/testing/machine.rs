@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::fault::{Fault, Planned, due};
 use super::hook::Hook;
@@ -25,7 +25,7 @@ pub(super) struct Machine {
     pub(super) counts: BTreeMap<Op, u64>,
     pub(super) trace: Vec<Event>,
     pub(super) record: Option<Recording>,
-    pub(super) locks: BTreeSet<PathBuf>,
+    pub(super) locks: BTreeSet<FileId>,
     pub(super) syncs_held: bool,
     pub(super) syncs_waiting: usize,
 }

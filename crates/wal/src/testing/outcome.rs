@@ -40,9 +40,14 @@ impl Unsynced {
                     change.apply(&mut names);
                 }
             }
-            let settled = Dir { live: names.clone(), durable: names, pending: Vec::new() };
-            dirs.insert(path.clone(), settled);
+            dirs.insert(path.clone(), Dir::settled(names));
         }
+        for (path, dir) in &state.removed_dirs {
+            if !chooser.keep() && path.parent().is_some_and(|parent| dirs.contains_key(parent)) {
+                dirs.insert(path.clone(), Dir::settled(dir.durable.clone()));
+            }
+        }
+
         let named: Vec<_> = dirs.values().flat_map(|d| d.live.values().copied()).collect();
         let mut files = BTreeMap::new();
         for (id, inode) in &state.files {
@@ -52,16 +57,19 @@ impl Unsynced {
                 files.insert(*id, settled);
             }
         }
-        State { dirs, files, ..*state }
+        State { dirs, removed_dirs: BTreeMap::new(), files, ..*state }
     }
 }
 
 /// How many sectors, lengths and names are not synced.
 pub(super) fn count(state: &State) -> usize {
-    let names: usize = state.dirs.values().map(|d| d.pending.len()).sum();
     let files: usize =
         state.files.values().map(|f| usize::from(!f.lens.is_empty()) + f.dirty.len()).sum();
-    names + files
+    count_names(state) + files
+}
+
+fn count_names(state: &State) -> usize {
+    state.dirs.values().map(|d| d.pending.len()).sum::<usize>() + state.removed_dirs.len()
 }
 
 /// How many lengths and names are not synced, which have two outcomes each, and how many sectors.
@@ -83,7 +91,7 @@ pub(super) fn every_combination(state: &State, ways: u32) -> Vec<Unsynced> {
 
 /// Which of the unsynced items are sectors, in their order.
 fn are_sectors(state: &State) -> Vec<bool> {
-    let mut are = vec![false; state.dirs.values().map(|d| d.pending.len()).sum()];
+    let mut are = vec![false; count_names(state)];
     for file in state.files.values() {
         are.extend(std::iter::repeat_n(false, usize::from(!file.lens.is_empty())));
         are.extend(std::iter::repeat_n(true, file.dirty.len()));

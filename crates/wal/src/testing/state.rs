@@ -17,6 +17,8 @@ pub(super) struct FileId(u64);
 #[derive(Clone, Debug, Default)]
 pub(super) struct State {
     pub(super) dirs: BTreeMap<PathBuf, Dir>,
+    /// Directories whose removal is not synced.
+    pub(super) removed_dirs: BTreeMap<PathBuf, Dir>,
     pub(super) files: BTreeMap<FileId, Inode>,
     /// The number of files ever created, which gives the next id.
     pub(super) files_created: u64,
@@ -28,6 +30,7 @@ pub(super) struct State {
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     CreateDir(PathBuf),
+    RemoveDir(PathBuf),
     Create {
         dir: PathBuf,
         name: OsString,
@@ -71,6 +74,13 @@ pub(super) struct Dir {
     pub(super) live: BTreeMap<OsString, FileId>,
     pub(super) durable: BTreeMap<OsString, FileId>,
     pub(super) pending: Vec<NameChange>,
+}
+
+impl Dir {
+    /// A directory whose every name is durable.
+    pub(super) fn settled(names: BTreeMap<OsString, FileId>) -> Self {
+        Self { live: names.clone(), durable: names, pending: Vec::new() }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -139,8 +149,10 @@ impl State {
 
         match change {
             Change::CreateDir(path) => {
+                self.removed_dirs.retain(|removed, _| !removed.starts_with(path));
                 self.dirs.entry(path.clone()).or_default();
             }
+            Change::RemoveDir(path) => self.removed_dirs.extend(self.dirs.remove_entry(path)),
             Change::Create { dir, name } => {
                 self.files_created += 1;
                 let id = FileId(self.files_created);
@@ -154,6 +166,7 @@ impl State {
             }
             Change::Remove { dir, name } => self.change_name(dir, NameChange::Unlink(name.clone())),
             Change::SyncDir(dir) => {
+                self.removed_dirs.retain(|removed, _| removed.parent() != Some(dir));
                 if let Some(dir) = self.dirs.get_mut(dir) {
                     dir.durable = dir.live.clone();
                     dir.pending.clear();

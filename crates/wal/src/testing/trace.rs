@@ -22,9 +22,9 @@ pub enum Op {
     Sync,
     /// `Vfs::sync_dir`.
     SyncDir,
-    /// `Vfs::rename`; the path is the new name.
+    /// `Vfs::rename` or `Vfs::rename_new`; the path is the new name.
     Rename,
-    /// `Vfs::remove`.
+    /// `Vfs::remove` or `Vfs::remove_dir`.
     Remove,
     /// `Vfs::list`.
     List,

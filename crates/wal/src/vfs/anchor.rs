@@ -30,7 +30,7 @@ struct Anchor {
 impl Anchor {
     fn open(path: &Path) -> io::Result<Self> {
         let flags = OPEN_FLAGS | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let dir = fs::File::from(rustix::fs::open(path, flags, Mode::empty())?);
+        let dir = super::above_stdio(rustix::fs::open(path, flags, Mode::empty())?.into())?;
         Ok(Self { name: fs::read_link(link_to(&dir))?, dir })
     }
 

@@ -12,7 +12,7 @@ use std::{fs, io, thread};
 use parking_lot::Mutex;
 
 use super::anchor::reach;
-use super::{Access, File, Lock, RealVfs, Vfs};
+use super::{Access, File, Lock, RealVfs, Vfs, above_stdio};
 
 /// The bytes that are freed at once.
 const STEP: u64 = 2 << 20;
@@ -34,7 +34,7 @@ const MAX_WAITING: usize = 16;
 ///
 /// ```
 /// # let dir = tempfile::tempdir()?;
-/// let vfs = std::sync::Arc::new(oarlock_wal::PacedVfs::spawn()?);
+/// let vfs = std::sync::Arc::new(oarlock_wal::vfs::PacedVfs::spawn()?);
 /// let snapshots = oarlock_wal::snapshot::Options::new().vfs(vfs).open(dir.path())?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -106,8 +106,8 @@ impl Vfs for PacedVfs {
         let is_large = reach(path, Path::symlink_metadata)
             .is_ok_and(|found| found.is_file() && found.len() > STEP);
         let is_unfinished = path.extension() == Some("tmp".as_ref());
-        let file =
-            is_large.then(|| reach(path, |path| fs::OpenOptions::new().write(true).open(path)));
+        let open = |path: &Path| fs::OpenOptions::new().write(true).open(path);
+        let file = is_large.then(|| reach(path, open).and_then(above_stdio));
 
         RealVfs.remove(path)?;
         if let (Some(Ok(file)), Some(dir)) = (file, path.parent()) {
@@ -181,6 +181,10 @@ impl Vfs for PacedVfs {
     fn is_locked(&self, path: &Path) -> io::Result<bool> {
         RealVfs.is_locked(path)
     }
+
+    fn device(&self, path: &Path) -> io::Result<u64> {
+        RealVfs.device(path)
+    }
 }
 
 #[cfg(test)]
@@ -207,13 +211,15 @@ mod tests {
     }
 
     #[test]
+    #[expect(unsafe_code, reason = "a view of a mapped file")]
     fn a_removed_file_is_shortened_only_when_nothing_needs_it() {
         assert_eq!(len_after_removal("1.wal", true, |_| ()), 0);
         assert_eq!(len_after_removal("1.snap.tmp", false, |_| ()), 0);
         assert_eq!(len_after_removal("1.wal", false, |_| ()), LEN, "a crash may bring it back");
         let link = |path: &Path| fs::hard_link(path, path.with_extension("copy")).expect("linked");
         assert_eq!(len_after_removal("1.wal", true, link), LEN, "it has another name");
-        let view = |path: &Path| RealVfs.open(path, Access::Read)?.view(0, 1);
+        // SAFETY: the bytes are never read.
+        let view = |path: &Path| unsafe { RealVfs.open(path, Access::Read)?.view(0, 1) };
         assert_eq!(len_after_removal("1.wal", true, view), LEN, "a reader holds bytes of it");
     }
 }

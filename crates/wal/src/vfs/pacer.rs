@@ -23,7 +23,7 @@ const PROBES: usize = 4;
 ///
 /// ```
 /// # let dir = tempfile::tempdir()?;
-/// use oarlock_wal::vfs::{RealVfs, SyncPacer, Vfs};
+/// use oarlock_wal::{RealVfs, Vfs, vfs::SyncPacer};
 ///
 /// let (file, mut pacer) = (RealVfs.create_new(&dir.path().join("export"))?, SyncPacer::new());
 /// for offset in (0..1 << 20).step_by(4096) {

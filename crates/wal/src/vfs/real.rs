@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, IoSlice, Seek, SeekFrom, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -117,7 +118,7 @@ impl Vfs for RealVfs {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         let mut options = fs::OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let file = reach(path, |path| options.open(path))?;
+        let file = above_stdio(reach(path, |path| options.open(path))?)?;
 
         match file.try_lock() {
             // `is_locked` holds the lock for microseconds, which must not keep a server from starting.
@@ -151,6 +152,19 @@ impl Vfs for RealVfs {
             Ok(()) => file.unlock().map(|()| false),
         }
     }
+
+    fn device(&self, path: &Path) -> io::Result<u64> {
+        Ok(reach(path, Path::metadata)?.dev())
+    }
+}
+
+/// Moves a file off descriptors 0 to 2. If the program has closed those, the lines that it prints would be written to
+/// the file.
+///
+/// # Errors
+/// The process has no other descriptor.
+pub fn above_stdio(file: fs::File) -> io::Result<fs::File> {
+    if file.as_raw_fd() > 2 { Ok(file) } else { file.try_clone() }
 }
 
 /// `Path::parent` of a bare name is the empty path, which the operating system rejects.
@@ -193,7 +207,7 @@ struct RealFile {
 impl RealFile {
     fn new(file: fs::File, unlocked: Option<PathBuf>) -> io::Result<Self> {
         let mut new = Self {
-            file: Arc::new(file),
+            file: Arc::new(above_stdio(file)?),
             first: OnceLock::new(),
             truncated: AtomicBool::new(false),
             map: Mutex::default(),
@@ -280,7 +294,8 @@ impl File for RealFile {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    fn view(&self, offset: u64, len: usize) -> io::Result<Bytes> {
+    #[expect(unsafe_code, reason = "a view of a mapped file")]
+    unsafe fn view(&self, offset: u64, len: usize) -> io::Result<Bytes> {
         if len == 0 {
             return Ok(Bytes::new());
         }
@@ -300,7 +315,8 @@ impl File for RealFile {
             if self.unlocked.is_some() && !self.lock_shared()? {
                 return Err(io::ErrorKind::NotFound.into());
             }
-            let bytes = mmap::map(&self.file, size)?;
+            // SAFETY: only the ranges that this method returns are borrowed, and its callers answer for those.
+            let bytes = unsafe { mmap::map(&self.file, size) }?;
             if self.truncated() {
                 *map = bytes;
             } else if let Err(bytes) = self.first.set(bytes) {
@@ -396,6 +412,12 @@ mod tests {
 
     use super::*;
 
+    #[expect(unsafe_code, reason = "a view of a mapped file")]
+    fn view_of(file: &dyn File, offset: u64, len: usize) -> io::Result<Bytes> {
+        // SAFETY: no test reads a view after it has written or truncated that range.
+        unsafe { file.view(offset, len) }
+    }
+
     fn mode(path: &Path) -> u32 {
         fs::metadata(path).expect("exists").permissions().mode() & 0o777
     }
@@ -408,6 +430,7 @@ mod tests {
         RealVfs.create_dir_all(&dir).expect("is there already");
         assert_eq!(mode(&dir), 0o700);
         assert_eq!(mode(&tmp.path().join("a")), 0o700);
+
         let file = dir.join("f");
         RealVfs.create_new(&file).expect("creates");
         assert_eq!(mode(&file), 0o600);
@@ -416,6 +439,7 @@ mod tests {
             io::ErrorKind::AlreadyExists
         );
         assert_eq!(RealVfs.list(&dir).expect("lists"), ["f"]);
+
         RealVfs.rename(&file, &dir.join("g")).expect("renames");
         RealVfs.sync_dir(&dir).expect("syncs");
         RealVfs.remove(&dir.join("g")).expect("removes");
@@ -443,17 +467,23 @@ mod tests {
         let path = tmp.path().join("f");
         let file = RealVfs.create_new(&path).expect("creates");
         assert!(file.is_empty().expect("len"));
-        assert_eq!(file.view(0, 1).expect_err("empty").kind(), io::ErrorKind::UnexpectedEof);
-        assert_eq!(file.view(u64::MAX, 1).expect_err("far").kind(), io::ErrorKind::UnexpectedEof);
+        assert_eq!(view_of(&*file, 0, 1).expect_err("empty").kind(), io::ErrorKind::UnexpectedEof);
+        assert_eq!(
+            view_of(&*file, u64::MAX, 1).expect_err("far").kind(),
+            io::ErrorKind::UnexpectedEof
+        );
+
         file.write_all_at(&[0; 8192], 0).expect("writes");
-        let before = file.view(0, 4).expect("views");
+        let before = view_of(&*file, 0, 4).expect("views");
         file.write_all_at(b"oars", 4096).expect("writes");
-        assert_eq!(file.view(4096, 4).expect("same map"), "oars");
+        assert_eq!(view_of(&*file, 4096, 4).expect("same map"), "oars");
+
         file.write_all_at(b"more", 8192).expect("writes");
-        let grown = file.view(8190, 6).expect("a new map");
+        let grown = view_of(&*file, 8190, 6).expect("a new map");
         assert_eq!(grown, &b"\0\0more"[..]);
+
         file.set_len(16).expect("cuts");
-        assert_eq!(file.view(8190, 6).expect_err("cut").kind(), io::ErrorKind::UnexpectedEof);
+        assert_eq!(view_of(&*file, 8190, 6).expect_err("cut").kind(), io::ErrorKind::UnexpectedEof);
         file.sync_data().expect("syncs");
         file.sync_all().expect("syncs");
         drop(file);
@@ -472,8 +502,8 @@ mod tests {
         file.write_all_vectored_at(&mut [], 0).expect("nothing to write");
         let expected = parts.concat();
         assert_eq!(file.len().expect("len"), 100 + expected.len() as u64);
-        assert_eq!(file.view(100, expected.len()).expect("views"), expected);
-        assert_eq!(file.view(0, 100).expect("views"), &[0; 100][..]);
+        assert_eq!(view_of(&*file, 100, expected.len()).expect("views"), expected);
+        assert_eq!(view_of(&*file, 0, 100).expect("views"), &[0; 100][..]);
     }
 
     #[test]
@@ -483,13 +513,13 @@ mod tests {
         let mut file = RealVfs.create_new(&path).expect("creates");
         file.write_all_at(&[7; 8192], 0).expect("writes");
         assert!(!file.is_viewed());
-        drop(file.view(0, 8).expect("views"));
+        drop(view_of(&*file, 0, 8).expect("views"));
         assert!(!file.is_viewed(), "the view was dropped");
-        let view = file.view(0, 8).expect("views");
+        let view = view_of(&*file, 0, 8).expect("views");
         assert!(file.is_viewed());
         assert!(file.is_viewed(), "asking changes nothing");
         file.write_all_at(&[7; 8192], 8192).expect("grows");
-        drop(file.view(8192, 8).expect("a new map"));
+        drop(view_of(&*file, 8192, 8).expect("a new map"));
         assert!(file.is_viewed(), "the old map is held");
         drop(file);
 
@@ -503,7 +533,7 @@ mod tests {
                 file.is_viewed(),
                 "open for {access:?} by another handle, as another process has"
             );
-            let view = other.view(0, 8).expect("views");
+            let view = view_of(&*other, 0, 8).expect("views");
             drop(other);
             assert!(file.is_viewed(), "held by another handle that was open for {access:?}");
             drop(view);
@@ -518,7 +548,7 @@ mod tests {
 
         let reader = RealVfs.open(&path, Access::Read).expect("opens");
         RealVfs.remove(&path).expect("removes");
-        assert_eq!(reader.view(0, 8).expect("never written over"), &[7; 8][..]);
+        assert_eq!(view_of(&*reader, 0, 8).expect("never written over"), &[7; 8][..]);
     }
 
     /// A file can be renamed between opening it and taking the shared lock.

@@ -16,6 +16,7 @@ fn what_was_appended_is_read_back_now_and_after_reopening() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"me").expect("creates");
     assert_eq!((log.first_index(), log.last_index(), log.log_id()), (1, 0, LOG_ID));
+
     let entries = small_entries(1..=5, 1);
     let state = HardState { term: 1, vote: 2, commit: 3 };
     append(&log, &Batch { hard_state: Some(state), ..Batch::of(&entries) });
@@ -34,6 +35,7 @@ fn what_was_appended_is_read_back_now_and_after_reopening() {
         assert_eq!(log.entries(2..6, 0).expect("reads").len(), 1);
     };
     check(&log);
+
     log.close().expect("closes");
     let log = options(&disk).open(DIR).expect("opens");
     assert_eq!(log.recovery().torn, None);
@@ -88,6 +90,7 @@ fn retention_by_size_keeps_what_no_snapshot_covers() {
     let (segment_size, total_size) = (SEGMENT_SIZE, log.size());
     assert_eq!(total_size, 6 * segment_size);
     assert_eq!(log.release_to_size(0).expect("nothing is covered").segments, 0);
+
     append(&log, &Batch::compact(SnapshotMark::new(45, 1, "")));
     assert_eq!(log.release_to_size(total_size).expect("fits").segments, 0);
     assert_eq!(log.release_to_size(5 * segment_size + 1).expect("covered").segments, 1);
@@ -95,6 +98,7 @@ fn retention_by_size_keeps_what_no_snapshot_covers() {
     assert_eq!(log.release_to_size(0).expect("covered").segments, 3, "as far as is covered");
     assert_eq!((log.size(), log.first_index()), (2 * segment_size, 41));
     assert_eq!(log.entries(46..61, u64::MAX).expect("kept").len(), 15);
+
     log.close().expect("closes");
     let log = options(&disk).open(DIR).expect("opens");
     assert_eq!((log.first_index(), log.last_index()), (41, 60));
@@ -161,12 +165,14 @@ fn the_segment_size_may_change_between_openings() {
     log.prepare().expect("prepares");
     let refused = log.append(&Batch::of(&sized_entries(4..=200, 1, 2000)));
     assert!(matches!(refused, Err(Error::TooLarge { .. })), "{refused:?}");
+
     log.close().expect("closes");
     let log = sized(256 << 10).open(DIR).expect("opens");
     for index in 4..200 {
         append(&log, &Batch::of(&sized_entries(index..=index, 1, 2000)));
     }
     assert!(log.stats().rolls > 1);
+
     let disk = disk.reboot(Unsynced::Lost);
     let log = options(&disk).segment_size(1 << 20).verify(true).open(DIR).expect("opens");
     assert_eq!(log.last_index(), 199);

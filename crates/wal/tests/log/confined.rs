@@ -18,7 +18,7 @@ const CHILD: &str = "OARLOCK_TEST_CHILD";
 const NOBODY: u32 = 65534;
 
 /// Runs the current test again through `child`, and calls `test` there.
-fn in_child(contract: &str, mut child: Command, test: fn()) {
+pub(crate) fn in_child(contract: &str, mut child: Command, test: fn()) {
     if env::var_os(CHILD).is_some() {
         return test();
     }

@@ -223,12 +223,14 @@ fn a_power_cut_after_a_kill_costs_nothing_that_the_next_process_acknowledged() {
     for step in workload() {
         run_step(&step, &log, &disk, &mut history);
     }
+
     for point in disk.crash_points() {
         let context = format!("killed after change {}", point.changes);
         let killed = point.disk.kill();
         let log = reopen(&killed).unwrap_or_else(|e| panic!("{context}: {e}"));
         let state = state_of(&log, &history, &point.notes, &context);
         let last = history[state].last;
+
         for first in [last + 1, last + 11] {
             let entries = full_segment(first, 9); // one segment each
             log.wait(log.append(&Batch::of(&entries)).expect("appends")).expect("syncs");
@@ -252,6 +254,7 @@ fn a_power_cut_while_releasing_leaves_no_hole() {
         .expect("syncs");
     disk.record();
     assert_eq!(log.release(46).expect("covered").segments, 4);
+
     let mut kept = std::collections::BTreeSet::new();
     for point in disk.crash_points() {
         for outcome in point.disk.outcomes(20) {

@@ -86,6 +86,7 @@ fn a_flipped_bit_is_refused_at_its_place_or_harmless() {
         let first_frames = FRAMES_START..12_700;
         let payloads = (first_frames.end..used).step_by(61);
         let places = headers.chain(slots).chain(first_frames).chain(payloads).chain([used + 9]);
+
         let (mut tried, mut refused) = (0, 0);
         for at in places {
             let disk = disk.fork();
@@ -109,10 +110,12 @@ fn a_lost_or_stale_sector_is_refused_at_its_place_or_harmless() {
     // The same segments as they were when prepared: a lost write leaves them like that.
     let log = options(&before).create(DIR, b"me").expect("creates");
     log.prepare().expect("prepares");
+
     for number in 1..=3 {
         let bytes = disk.contents(segment(number)).expect("a segment");
         let stale = before.contents(segment(number)).expect("a segment");
         let used = frames_end(&disk, number);
+
         let mut refused = 0;
         for sector in 0..bytes.len() / SECTOR {
             let range = sector * SECTOR..(sector + 1) * SECTOR;

@@ -6,12 +6,13 @@ use std::{env, fs, process, thread};
 
 use assert_matches::assert_matches;
 use oarlock_wal::snapshot::SnapshotStore;
-use oarlock_wal::{Batch, Error, Maintainer, Options, SnapshotMark, Wal};
+use oarlock_wal::{Batch, Error, Maintainer, Options, RealVfs, SnapshotMark, Vfs, Wal};
 
 use crate::util::{SEGMENT_SIZE, all_entries, append, full_segment, small_entries};
 
+/// Without the thread, which would add segments while a test moves, removes or plants files.
 fn options() -> Options {
-    Options::new().segment_size(SEGMENT_SIZE)
+    Options::new().segment_size(SEGMENT_SIZE).maintainer(false)
 }
 
 fn fill(log: &Wal, segments: u64, term: u64) {
@@ -48,7 +49,7 @@ fn logs_and_snapshots_stay_where_they_were_opened() {
     for (term, (log, snapshots, mut follow)) in (1..).zip(opened) {
         fill(&log, 4, term);
         snapshots.create(7, term).and_then(|writer| writer.commit()).expect("writes");
-        while follow.poll().expect("its own log") != oarlock_wal::News::Nothing {}
+        while follow.poll().expect("its own log") != oarlock_wal::FollowEvent::Nothing {}
     }
 
     for (term, top) in (1..).zip(&tops) {
@@ -84,6 +85,7 @@ fn a_log_whose_files_lost_their_names_stops_acknowledging() {
         |dir| fs::remove_file(dir.join("LOCK")).expect("removes"),
         replace_by_copy,
     ];
+
     let top = tempfile::tempdir().expect("tempdir");
     let logs = (0..).zip(mistakes).map(|(number, mistake)| {
         let dir = top.path().join(number.to_string());
@@ -94,6 +96,7 @@ fn a_log_whose_files_lost_their_names_stops_acknowledging() {
     });
     let logs: Vec<_> = logs.collect();
     thread::sleep(Duration::from_secs(1)); // the window that W10 allows
+
     for (number, log) in logs.iter().enumerate() {
         let write =
             || log.append(&Batch::of(&small_entries([2], 1))).and_then(|ticket| log.wait(ticket));
@@ -125,6 +128,7 @@ fn a_log_changes_no_file_of_the_log_that_took_its_place() {
         |log| log.prepare().map(drop),
         |log| log.release(21).map(drop),
     ];
+
     for change in changes {
         let top = tempfile::tempdir().expect("tempdir");
         let dir = top.path().join("wal");
@@ -162,7 +166,10 @@ fn a_check_that_fails_stops_nothing() {
     let (real, link) = (top.path().join("real"), top.path().join("link"));
     fs::create_dir(&real).and_then(|()| std::os::unix::fs::symlink(&real, &link)).expect("links");
     let log = options().create(&link, b"").expect("creates");
-    fs::remove_file(&link).and_then(|()| std::os::unix::fs::symlink(&link, &link)).expect("loops");
+    let looping = top.path().join("looping"); // a rename leaves no moment without the name
+    std::os::unix::fs::symlink(&link, &looping)
+        .and_then(|()| fs::rename(&looping, &link))
+        .expect("loops");
     thread::sleep(Duration::from_millis(1100));
     append(&log, &Batch::of(&small_entries([1], 1)));
 }
@@ -180,4 +187,90 @@ fn dropping_the_last_handle_frees_the_log_at_once() {
         let log = Options::new().open(&dir).expect("W7");
         assert_eq!((log.last_index(), &log.recovery().temporaries[..]), (2, &[][..]));
     }
+}
+
+#[test]
+fn nothing_is_acknowledged_in_a_prepared_segment_that_has_lost_its_name() {
+    for is_replaced in [false, true] {
+        let top = tempfile::tempdir().expect("tempdir");
+        let log = options().create(top.path(), b"").expect("creates");
+        log.prepare().expect("prepares");
+        let prepared = top.path().join("00000002.wal");
+        let bytes = fs::read(&prepared).expect("it is prepared");
+        fs::remove_file(&prepared).expect("removes");
+        if is_replaced {
+            fs::write(&prepared, bytes).expect("writes");
+        }
+
+        let mut acknowledged = 0;
+        for first in [1, 11, 21] {
+            match log
+                .append(&Batch::of(&full_segment(first, 1)))
+                .and_then(|ticket| log.wait(ticket))
+            {
+                Ok(()) => acknowledged = log.last_index(),
+                Err(error) => assert!(is_replaced && is_displaced(&error), "{error:?}"),
+            }
+        }
+        drop(log);
+
+        let last = options().open(top.path()).map(|log| log.last_index());
+        assert_eq!(last.ok(), Some(acknowledged), "W10");
+    }
+}
+
+#[test]
+fn a_deleted_directory_of_snapshots_is_made_again_but_not_its_parent() {
+    let top = tempfile::tempdir().expect("tempdir");
+    let dir = top.path().join("data/snap");
+    let store = SnapshotStore::open(&dir).expect("creates");
+    let save = |index| store.create(index, 1).and_then(|writer| writer.commit());
+    let first = save(7).expect("writes").id;
+    assert_eq!(store.lost(), []);
+
+    fs::remove_dir_all(&dir).expect("removes");
+    save(8).expect("W22: the directory is made again");
+    assert_eq!(store.lost(), [first]);
+    store.purge(8).expect("purges");
+    assert_eq!(store.lost(), []);
+
+    fs::remove_dir_all(top.path().join("data")).expect("removes");
+    assert_eq!(store.lost(), [], "W22: no snapshot can be saved");
+    assert!(save(9).is_err() && !top.path().join("data").exists(), "W22: the parent is back");
+}
+
+#[test]
+fn a_directory_of_snapshots_that_is_deleted_before_its_sync_is_made_again() {
+    let top = tempfile::tempdir().expect("tempdir");
+    let dir = top.path().join("snap");
+    let store = SnapshotStore::open(&dir).expect("creates");
+    let save = |index| store.create(index, 1).and_then(|writer| writer.commit());
+    save(7).expect("writes");
+    save(8).expect("writes");
+
+    fs::remove_dir_all(&dir).expect("removes");
+    store.purge(8).expect_err("there is no directory to sync");
+
+    save(9).expect("W22: a sync that never began has lost nothing");
+}
+
+#[test]
+fn a_directory_of_snapshots_whose_file_system_is_gone_is_not_replaced() {
+    let top = tempfile::tempdir().expect("tempdir");
+    let other = tempfile::tempdir_in("/dev/shm").ok();
+    let device = |dir: &Path| RealVfs.device(dir).expect("it exists");
+    let Some(other) = other.filter(|other| device(other.path()) != device(top.path())) else {
+        return oarlock_ports::skip("a second file system in /dev/shm");
+    };
+
+    // A link stands for the mount.
+    let dir = top.path().join("snap");
+    std::os::unix::fs::symlink(other.path(), &dir).expect("links");
+    let store = SnapshotStore::open(&dir).expect("opens");
+    store.create(7, 1).and_then(|writer| writer.commit()).expect("writes");
+
+    fs::remove_file(&dir).expect("removes");
+    assert!(store.create(8, 1).is_err() && !dir.exists(), "W22");
+    fs::create_dir(&dir).expect("an empty mount point");
+    assert!(store.create(8, 1).is_err() && store.lost().is_empty(), "W22");
 }

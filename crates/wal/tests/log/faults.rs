@@ -75,12 +75,14 @@ fn a_full_disk_refuses_the_roll_and_the_log_goes_on_when_there_is_space_again() 
     append(&log, &Batch::of(&sized_entries(1..=18, 1, 1000)));
     let left = log.space_left();
     assert!(left < 3000, "{left} left");
+
     for _ in 0..3 {
         let refused = log.append(&Batch::of(&sized_entries(19..=21, 1, 1000)));
         assert_matches!(refused, Err(Error::NoSpace { .. }));
     }
     append(&log, &Batch::of(&small_entries(19..=19, 1))); // an entry that fits is still accepted
     assert_eq!(log.last_index(), 19);
+
     disk.set_capacity(None);
     append(&log, &Batch::of(&sized_entries(20..=21, 1, 1000)));
     assert_eq!(log.last_index(), 21);
@@ -163,12 +165,14 @@ fn a_preparation_that_fails_can_be_tried_again() {
         disk.fail_from(op, 1, Fault::Io);
         let error = log.prepare().expect_err("fails");
         assert!(matches!(error, Error::NotPrepared { .. }), "{op:?}: {error}");
+
         disk.heal();
         disk.fail_nth(op, 1, Fault::Io);
         let batch = sized_entries(19..=30, 1, 1000);
         let error = log.append(&Batch::of(&batch)).expect_err("has to prepare a segment itself");
         assert!(matches!(error, Error::NotPrepared { .. }), "{op:?}: {error}");
         assert_eq!((log.last_index(), all_entries(&log).len()), (18, 18), "{op:?}");
+
         append(&log, &Batch::of(&batch));
         assert_eq!(log.prepare().expect("prepares"), 2, "{op:?}");
         let log = reopen(&disk.reboot(Unsynced::Lost)).expect("opens");
@@ -298,6 +302,7 @@ fn a_sync_that_failed_while_opening_hides_no_damage_later() {
         }
         let disk = disk.reboot(Unsynced::Lost);
         assert_eq!(reopen(&disk.fork()).expect("opens").last_index(), 6);
+
         let in_entry_4 = end.offset() as usize + 60;
         assert!(disk.tamper(segment(1), |bytes| bytes[in_entry_4] ^= 1));
         let opened = reopen(&disk).map(|log| log.last_index());
@@ -305,6 +310,7 @@ fn a_sync_that_failed_while_opening_hides_no_damage_later() {
             matches!(opened, Err(Error::Corrupt { .. })),
             "SILENT LOSS: {opened:?}, sync {nth}"
         );
+
         if !failed {
             assert!(nth > 1, "nothing failed");
             break;

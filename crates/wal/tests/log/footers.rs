@@ -108,6 +108,7 @@ fn a_footer_that_does_not_read_back_costs_nothing() {
             assert_eq!(model.difference(&log), None, "{context}, everything read");
             let log = reopen(&disk).unwrap_or_else(|e| panic!("{context}: {e}"));
             assert_eq!(model.difference(&log), None, "{context}");
+
             // The last footer may have been torn. Without magic and number it looks like the old bytes of a recycled
             // file.
             let magic = bytes.len() - TRAILER + 8;
@@ -117,6 +118,7 @@ fn a_footer_that_does_not_read_back_costs_nothing() {
             log.close().expect("closes, and writes it anew");
             assert_eq!(disk.contents(segment(number)).expect("a segment")[table..], bytes[table..]);
         }
+
         let disk = disk.fork();
         disk.tamper(segment(number), |bytes| bytes[table..].fill(0));
         assert_eq!(model.difference(&reopen(&disk).expect("opens")), None);
@@ -138,6 +140,7 @@ fn a_footer_that_contradicts_the_frames_is_not_believed() {
         let start = bytes.len() - footer_len(17);
         bytes[start..].copy_from_slice(&foreign[start..]);
     });
+
     for log in [verified(&disk.fork()), reopen(&disk.fork())] {
         let log = log.expect("opens");
         assert_eq!(log.recovery().damaged_footers, [SegmentId(1)]);
@@ -222,10 +225,12 @@ fn a_segment_without_room_for_its_footer_does_without() {
     append(&log, &Batch::of(&sized_entries(18..=20, 3, 1000)));
     assert!(log.finish_segment().expect("finishes") > 0);
     assert_eq!(all_entries(&log)[..17], entries, "read by what is in memory");
+
     log.close().expect("closes");
     let read = options(&disk).open_read_only(DIR).expect("whole");
     let footers: Vec<_> = read.segments().iter().map(|segment| segment.footer).collect();
     assert_eq!(footers, [None, None]);
+
     for verify in [false, true] {
         let log = options(&disk).verify(verify).open(DIR).expect("opens");
         assert_eq!(log.recovery().damaged_footers, []);
@@ -269,6 +274,7 @@ fn a_footer_that_a_killed_process_wrote_is_durable_before_the_next_one() {
         move || log.finish_segment().map(drop)
     });
     assert!(held.wait_for(1, std::time::Duration::from_secs(20)));
+
     let killed = disk.kill();
     drop(held);
     let _ = finishing.join().expect("no panic");
@@ -276,6 +282,7 @@ fn a_footer_that_a_killed_process_wrote_is_durable_before_the_next_one() {
     append(&log, &Batch::of(&full_segment(410, 1)));
     append(&log, &Batch::of(&full_segment(420, 1)));
     log.finish_segment().expect("finishes");
+
     for outcome in killed.outcomes(40) {
         let log = reopen(&killed.after(outcome)).expect("opens");
         assert_eq!(log.recovery().damaged_footers, [], "{outcome:?}");
@@ -315,6 +322,7 @@ fn a_torn_tail_behind_a_clean_end_is_found() {
     let log = reopen(&disk).expect("opens");
     let _ = log.append(&Batch::of(&sized_entries(3..=3, 1, 600))).expect("appends");
     let _ = log.append(&Batch::of(&sized_entries(4..=4, 1, 600))).expect("appends");
+
     let mut torn = 0;
     for seed in 0..200 {
         let after = disk.fork().reboot(Unsynced::Random(seed));
@@ -345,11 +353,13 @@ fn opening_a_closed_log_skips_its_unused_space() {
         disk.trace()[before..].iter().filter(|event| whole(event)).count()
     };
     assert_eq!(reads_of_unused_segment(&disk), 0);
+
     let log = reopen(&disk).expect("opens");
     drop(log.append(&Batch::default()));
     let killed = disk.kill();
     assert_eq!(reads_of_unused_segment(&killed), 1, "nobody closed it");
     assert_eq!(reads_of_unused_segment(&killed), 0);
+
     killed.tamper(segment(1), |bytes| bytes[MARK_SLOTS[0]] ^= 1);
     assert_eq!(
         reads_of_unused_segment(&killed),

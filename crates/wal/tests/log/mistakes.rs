@@ -1,49 +1,22 @@
 //! The log in the hands of a hurried program: replaced entries, mixed tickets, and callbacks that block or panic.
 
-use std::cell::RefCell;
 use std::ffi::OsString;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
-use oarlock_wal::vfs::{Access, File, Lock, Vfs};
-use oarlock_wal::{Batch, Entry, Error, Observer, SnapshotMark, Wal};
+use assert_matches::assert_matches;
+use oarlock_wal::testing::{Op, SimDisk, Unsynced};
+use oarlock_wal::vfs::{Access, File, Lock};
+use oarlock_wal::{Batch, Entry, Error, HardState, Observer, SnapshotMark, Vfs, Wal};
 
-use crate::util::{DIR, append, full_segment, options, reopen, small_entries};
+use crate::util::{DIR, all_entries, append, full_segment, options, reopen, small_entries};
 
 /// Catches a hang.
 const TIMEOUT: Duration = Duration::from_secs(20);
-
-thread_local! {
-    static WARNINGS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
-}
-
-struct Recorder;
-
-impl log::Log for Recorder {
-    fn enabled(&self, _: &log::Metadata<'_>) -> bool {
-        true
-    }
-
-    fn log(&self, record: &log::Record<'_>) {
-        WARNINGS.with_borrow_mut(|warnings| warnings.push(record.args().to_string()));
-    }
-
-    fn flush(&self) {}
-}
-
-/// Appends `batch`, and returns the warnings that this causes.
-fn warnings_of(log: &Wal, batch: &Batch<'_>) -> Vec<String> {
-    let _ = log::set_logger(&Recorder); // another test may have set it
-    log::set_max_level(log::LevelFilter::Warn);
-    WARNINGS.take();
-    append(log, batch);
-    WARNINGS.take()
-}
 
 /// A log with the entries 1 to 5 of `term`.
 fn log_of_five(disk: &SimDisk, term: u64) -> Wal {
@@ -52,63 +25,156 @@ fn log_of_five(disk: &SimDisk, term: u64) -> Wal {
     log
 }
 
+fn install(index: u64, term: u64) -> Batch<'static> {
+    Batch::install(SnapshotMark::new(index, term, ""))
+}
+
+fn in_term(term: u64, batch: Batch<'_>) -> Batch<'_> {
+    batch.with_hard_state(HardState::new(term, 0, 0))
+}
+
+/// Checks that `batch` is refused at `index`, and that nothing of it is written or takes effect.
+fn assert_occupied(disk: &SimDisk, log: &Wal, batch: &Batch<'_>, index: u64) {
+    let content = || (all_entries(log), log.hard_state(), log.snapshot(), log.metadata());
+    let (before, writes, end) = (content(), disk.count(Op::Write), log.last_index());
+
+    let refused = log.append(batch);
+    assert!(
+        matches!(refused, Err(Error::Occupied { index: at, last }) if (at, last) == (index, end)),
+        "W19: {refused:?} for {batch:?}"
+    );
+    assert_eq!((content(), disk.count(Op::Write)), (before, writes), "{batch:?}");
+}
+
 #[test]
-fn replacing_other_data_of_the_same_index_and_term_warns_once() {
+fn a_repeated_or_stale_append_is_refused() {
     for term in [0, 1] {
-        let log = log_of_five(&SimDisk::new(), term);
-        let mut entries = small_entries(3..=6, term);
-        entries[1].data = "other".into();
-        let warnings = warnings_of(&log, &Batch::of(&entries));
-        assert!(matches!(&warnings[..], [one] if one.contains("entry 4")), "W19: {warnings:?}");
-        assert_eq!(log.entry(4).expect("reads").data, "other");
-        assert_eq!(warnings_of(&log, &Batch::of(&small_entries(3..=6, term))), [""; 0]);
+        let disk = SimDisk::new();
+        let log = log_of_five(&disk, term);
+        let (repeated, longer) = (small_entries(2..=3, term), small_entries(5..=7, term));
+        let stale = [Entry::new(5, term, 0, "of a second writer")];
+        let with_all = in_term(term, Batch::of(&repeated))
+            .with_metadata("other")
+            .with_compact(SnapshotMark::new(2, term, ""));
+
+        assert_occupied(&disk, &log, &Batch::of(&repeated), 2);
+        assert_occupied(&disk, &log, &Batch::of(&longer), 5);
+        assert_occupied(&disk, &log, &Batch::of(&stale), 5);
+        assert_occupied(&disk, &log, &with_all, 2);
+        append(&log, &Batch::of(&small_entries([6], term)));
     }
 }
 
 #[test]
-fn installing_a_mark_that_the_log_continues_warns_once() {
-    for is_repeated in [false, true] {
-        let log = options(&SimDisk::new()).create(DIR, b"").expect("creates");
-        let install = Batch::install(SnapshotMark::new(3, 1, ""));
-        let history = small_entries(1..=3, 1);
-        append(&log, &if is_repeated { install.clone() } else { Batch::of(&history) });
-        for expected in [1, 0] {
-            append(&log, &Batch::of(&small_entries(4..=5, 1)));
-            assert_eq!(warnings_of(&log, &install).len(), expected, "W19");
+fn a_batch_whose_hard_state_is_older_replaces_nothing() {
+    let disk = SimDisk::new();
+    let log = log_of_five(&disk, 1);
+    append(&log, &in_term(2, Batch::of(&small_entries(5..=6, 2))));
+
+    assert_occupied(&disk, &log, &in_term(1, Batch::of(&small_entries([5], 1))), 5);
+    append(&log, &in_term(2, Batch::of(&small_entries([5], 1))));
+}
+
+#[test]
+fn a_repeated_append_is_refused_after_a_release_and_a_restart() {
+    let disk = SimDisk::new();
+    let log = options(&disk).create(DIR, b"").expect("creates");
+    for first in [1, 11, 21, 31] {
+        append(&log, &Batch::of(&full_segment(first, 1)));
+    }
+    append(&log, &Batch::compact(SnapshotMark::new(20, 1, "")));
+    assert_eq!(log.release(21).expect("covered").segments, 2);
+    log.close().expect("closes");
+
+    let log = reopen(&disk).expect("opens");
+    assert_occupied(&disk, &log, &Batch::of(&full_segment(21, 1)), 21);
+    assert_occupied(&disk, &log, &install(20, 1), 20);
+    assert_matches!(log.append(&Batch::of(&full_segment(11, 1))), Err(Error::Gap { .. }));
+}
+
+#[test]
+fn installing_a_mark_that_the_log_continues_is_refused() {
+    let disk = SimDisk::new();
+    let log = log_of_five(&disk, 1);
+    assert_occupied(&disk, &log, &install(4, 1), 4);
+    assert_occupied(&disk, &log, &install(0, 1), 0);
+
+    let entries = small_entries(10..=11, 2);
+    let with_entries = in_term(2, Batch { entries: &entries, ..install(9, 2) });
+    append(&log, &with_entries);
+    assert_occupied(&disk, &log, &with_entries, 9);
+}
+
+#[test]
+fn only_a_term_above_the_hard_state_and_the_last_entry_lifts_the_refusal() {
+    let repeated = small_entries([3], 1);
+    for batch in [Batch::of(&repeated), install(3, 1)] {
+        for (stored_term, last_term) in [(3, 1), (1, 3)] {
+            let disk = SimDisk::new();
+            let log = log_of_five(&disk, 1);
+            append(&log, &in_term(stored_term, Batch::of(&small_entries([6], last_term))));
+
+            assert_occupied(&disk, &log, &in_term(3, batch.clone()), 3);
+            append(&log, &in_term(4, batch.clone()));
             assert_eq!(log.last_index(), 3);
         }
     }
 }
 
 #[test]
-fn the_replacements_of_a_correct_program_cause_no_warning() {
-    let repeated = small_entries(3..=4, 1);
-    let of_new_leader = [small_entries(3..=3, 1), small_entries(4..=7, 2)].concat();
-    let install = |index, term| Batch::install(SnapshotMark::new(index, term, ""));
-    for batch in [
-        Batch::of(&repeated),
-        Batch::of(&of_new_leader),
-        install(3, 2),
-        install(5, 1),
-        install(9, 1),
+fn the_replacements_of_a_correct_program_are_accepted() {
+    let (higher, lower) = (small_entries(3..=4, 3), small_entries(3..=4, 1));
+    for (batch, last) in [
+        (Batch::of(&higher), 4),
+        (Batch::of(&lower), 4),
+        (install(3, 3), 3),
+        (install(5, 2), 5),
+        (install(9, 2), 9),
     ] {
-        let log = log_of_five(&SimDisk::new(), 1);
-        assert_eq!(warnings_of(&log, &batch), [""; 0], "{batch:?}");
+        let log = log_of_five(&SimDisk::new(), 2);
+        append(&log, &batch);
+        assert_eq!(log.last_index(), last, "{batch:?}");
     }
 
     let log = log_of_five(&SimDisk::new(), 0);
     let _ = log.truncate(4).expect("truncates");
-    assert_eq!(warnings_of(&log, &Batch::of(&[Entry::new(4, 0, 0, "other")])), [""; 0]);
+    append(&log, &Batch::of(&[Entry::new(4, 0, 0, "other")]));
+    assert_eq!(log.entry(4).expect("reads").data, "other");
 }
 
 #[test]
-fn an_entry_that_cannot_be_compared_is_replaced_all_the_same() {
-    let disk = SimDisk::new();
-    let log = log_of_five(&disk, 1);
-    disk.fail_from(Op::Read, 1, Fault::Io);
-    append(&log, &Batch::of(&[Entry::new(4, 1, 0, "other")]));
-    disk.heal();
-    assert_eq!(log.entry(4).expect("reads").data, "other");
+fn a_replacement_on_purpose_removes_entries_of_the_same_term() {
+    let log = log_of_five(&SimDisk::new(), 1);
+    let other = [Entry::new(4, 1, 0, "other")];
+    let _ = log.append_replacing(&Batch::of(&other)).expect("replaces");
+    assert_eq!(all_entries(&log), [&small_entries(1..=3, 1)[..], &other].concat());
+
+    let _ = log.append_replacing(&install(2, 1)).expect("replaces");
+    assert_eq!((log.first_index(), log.last_index()), (3, 2));
+}
+
+#[test]
+fn of_threads_that_append_at_one_index_only_one_succeeds() {
+    let log = options(&SimDisk::new()).create(DIR, b"").expect("creates");
+    let write = |name: u8| {
+        let mut written = Vec::new();
+        for _ in 0..100 {
+            let entry = [Entry::new(log.last_index() + 1, 1, 0, vec![name])];
+            thread::yield_now();
+            match log.append(&Batch::of(&entry)) {
+                Ok(_) => written.extend(entry),
+                refused => assert_matches!(refused, Err(Error::Occupied { .. })),
+            }
+        }
+        written
+    };
+
+    let mut written: Vec<_> = thread::scope(|scope| {
+        let threads = [1, 2, 3, 4].map(|name| scope.spawn(move || write(name)));
+        threads.into_iter().flat_map(|thread| thread.join().expect("no panic")).collect()
+    });
+    written.sort_by_key(|entry| entry.index);
+    assert_eq!(all_entries(&log), written, "W19");
 }
 
 #[test]
@@ -260,6 +326,22 @@ impl Vfs for ListsPaths {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.0.sync_dir(dir)
+    }
+
+    fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
+        self.0.absolute(path)
+    }
+
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.0.rename_new(from, to)
+    }
+
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        self.0.remove_dir(dir)
+    }
+
+    fn is_locked(&self, path: &Path) -> io::Result<bool> {
+        self.0.is_locked(path)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {

@@ -142,7 +142,7 @@ fn check(ops: &[Op], mmap: bool, term: impl Fn(usize) -> u64) -> Result<(), Test
     for (number, op) in ops.iter().enumerate() {
         let mut model = since.last().expect("never empty").clone();
         if let Some(batch) = batch_for(op, &model, term(number)) {
-            let ticket = log.append(&batch.as_batch()).expect("a valid batch");
+            let ticket = log.append_replacing(&batch.as_batch()).expect("a valid batch");
             prop_assert!(ticket <= log.append(&OwnedBatch::default().as_batch()).expect("empty"));
             model.apply(&batch);
             since.push(model);

@@ -15,7 +15,7 @@ use crate::util::{DIR, append, options, reopen, sized_entries};
 const COVERED: u64 = 7;
 /// This entry is written, and those before it are durable.
 const WRITTEN: u64 = 13;
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Call {
@@ -145,7 +145,7 @@ fn appends_reads_and_status_calls_wait_for_no_sync() {
         thread::scope(|scope| {
             let held = scene.disk.hold_syncs();
             scope.spawn(|| scene.call(call).expect("no fault"));
-            assert!(held.wait_for(1, PATIENCE));
+            assert!(held.wait_for(1, WAIT_TIMEOUT));
             scope.spawn(|| {
                 let log = &scene.log;
                 for (index, len) in [(WRITTEN + 1, 10), (WRITTEN + 2, 15_000)] {
@@ -155,7 +155,7 @@ fn appends_reads_and_status_calls_wait_for_no_sync() {
                 read(log).expect("reads");
                 done.send((log.stats(), log.size(), log.space_left()))
             });
-            assert!(ended.recv_timeout(PATIENCE).is_ok(), "a call waits for {call:?}");
+            assert!(ended.recv_timeout(WAIT_TIMEOUT).is_ok(), "a call waits for {call:?}");
         });
     }
 }
@@ -168,7 +168,7 @@ fn a_log_with_unsynced_bytes_is_marked() {
     scene.log.prepare().expect("prepares");
     let held = scene.disk.hold_syncs();
     let _maintainer = Maintainer::spawn(&scene.log).expect("a thread");
-    let is_marking = held.wait_for(1, PATIENCE);
+    let is_marking = held.wait_for(1, WAIT_TIMEOUT);
     drop(held);
     assert!(is_marking);
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use assert_matches::assert_matches;
 use fastrand::Rng;
-use oarlock_wal::repair::{ApplyOptions, Doubt, Plan, Remedy, RepairError, Weight};
+use oarlock_wal::repair::{ApplyOptions, Doubt, Plan, Remedy, RepairError, Severity};
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Batch, Content, Entry, HardState, Lsn, Record, SnapshotMark, Wal};
 
@@ -19,7 +19,7 @@ fn written(batches: &[Batch<'_>]) -> SimDisk {
     let log = options(&disk).create(DIR, b"me").expect("creates");
     log.prepare().expect("prepares");
     for batch in batches {
-        append(&log, batch);
+        log.wait(log.append_replacing(batch).expect("appends")).expect("syncs");
     }
     log.close().expect("closes");
     disk
@@ -41,10 +41,10 @@ fn erase(disk: &SimDisk, frame: &Record) {
     disk.tamper(segment(frame.lsn.segment().0), |bytes| bytes[bytes_of(frame)].fill(0));
 }
 
-/// Repairs and opens the log. Exactly the plans with a weight need a confirmation.
+/// Repairs and opens the log. Exactly the plans with a severity need a confirmation.
 fn repaired(disk: &SimDisk, intact: &[SnapshotMark]) -> (Plan, Wal) {
     let plan = options(disk).plan_repair_with(DIR, intact).expect("a plan");
-    let is_lossy = plan.weight() > Weight::Nothing;
+    let is_lossy = plan.severity() > Severity::Nothing;
     if is_lossy {
         assert_matches!(plan.apply(&ApplyOptions::new()), Err(RepairError::Loss { .. }));
     }
@@ -163,7 +163,7 @@ fn any_damage_before_the_snapshot_is_repaired_without_loss() {
         let mut model = states.pop().expect("written");
         let (plan, log) = repaired(&disk, model.mark.as_slice());
         model.released = model.mark.as_ref().expect("taken").index + 1;
-        assert_eq!(plan.weight(), Weight::Nothing, "W14: seed {seed}: {plan}");
+        assert_eq!(plan.severity(), Severity::Nothing, "W14: seed {seed}: {plan}");
         assert_eq!(model.difference(&log), None, "W14: seed {seed}: {plan}");
         rebuilt += usize::from(matches!(plan.remedy, Remedy::Rebuild(_)));
 
@@ -217,7 +217,7 @@ fn damage_anywhere_keeps_the_snapshot_and_loses_nothing_silently() {
             let is_named =
                 || matches!(plan.remedy, Remedy::Cut(_)) || doubts(&plan).contains(&part);
             assert!(
-                is_kept || plan.weight() > Weight::Nothing && is_named(),
+                is_kept || plan.severity() > Severity::Nothing && is_named(),
                 "{part:?}, {context}"
             );
         }
@@ -238,7 +238,7 @@ fn entries_are_kept_from_a_frame_whose_beginning_is_destroyed() {
         let (plan, log) = repaired(&disk, &[mark(3, 1)]);
         assert_eq!((&all_entries(&log)[..], log.hard_state()), (&entries[3..], state), "{plan}");
         // Without the segment's head, nothing proves where the log ended.
-        assert_eq!(plan.weight() > Weight::Nothing, start == 0, "{plan}");
+        assert_eq!(plan.severity() > Severity::Nothing, start == 0, "{plan}");
     }
 }
 
@@ -268,6 +268,7 @@ fn a_vote_that_may_be_lost_needs_a_confirmation() {
         Batch::hard_state(HardState::new(2, 3, 0)),
         Batch::of(&entries).with_metadata("me").with_compact(mark(2, 2)),
     ]);
+
     for (frame, expected) in [(1, &[][..]), (2, &[Doubt::HardState])] {
         for at in bytes_of(&frames(&disk)[frame]) {
             let disk = disk.fork();
@@ -311,7 +312,7 @@ fn a_damaged_snapshot_and_one_of_another_history_are_not_relied_on() {
     let (_, log) = repaired(&disk.fork(), &[mark(3, 1), mark(8, 2), mark(20, 1)]);
     assert_eq!((log.snapshot(), &all_entries(&log)[..]), (Some(mark(3, 1)), &entries[3..]));
     let (plan, _) = repaired(&disk, &[]);
-    assert_eq!((plan.relies_on(), plan.weight()), (None, Weight::Committed));
+    assert_eq!((plan.relies_on(), plan.severity()), (None, Severity::Committed));
 }
 
 #[test]
@@ -326,7 +327,7 @@ fn a_rebuilt_log_has_nothing_of_a_torn_batch() {
     erase(&disk, frames.last().expect("the hard state"));
     disk.tamper(segment(1), |bytes| bytes[bytes_of(&frames[1]).start + FRAME_HEADER] ^= 1);
     let (plan, log) = repaired(&disk, &[mark(2, 1)]);
-    assert_eq!((plan.weight(), &all_entries(&log)[..]), (Weight::Nothing, &entries[2..4]));
+    assert_eq!((plan.severity(), &all_entries(&log)[..]), (Severity::Nothing, &entries[2..4]));
 }
 
 /// A log of nine entries with this metadata and the mark `(5, 1)`. The frame of the first entry is lost.
@@ -360,7 +361,11 @@ fn metadata_that_resembles_openrafts_does_not_vouch_for_a_snapshot() {
     ] {
         let disk = damaged_below_the_mark(metadata, conf);
         let (plan, _) = repaired(&disk.fork(), &[]);
-        assert_eq!((plan.relies_on(), plan.weight()), (None, Weight::Committed), "W14: {metadata}");
+        assert_eq!(
+            (plan.relies_on(), plan.severity()),
+            (None, Severity::Committed),
+            "W14: {metadata}"
+        );
         assert_eq!(repaired(&disk, &[mark(5, 1)]).1.last_index(), 9, "W14: {metadata}");
     }
 }

@@ -180,6 +180,7 @@ fn spares_of_the_wrong_length_or_too_many_are_removed() {
     let log = options(&disk).create(DIR, b"").expect("creates");
     fill_and_release(&log, 8);
     assert_eq!(spares(&disk), MAX_SPARES);
+
     log.close().expect("closes");
     for (name, len) in [("000000a0.free", 100), ("000000a1.free", SEGMENT_LEN)] {
         let vfs: &dyn oarlock_wal::Vfs = &disk;
@@ -188,6 +189,7 @@ fn spares_of_the_wrong_length_or_too_many_are_removed() {
     }
     let log = reopen(&disk).expect("opens");
     assert_eq!((spares(&disk), log.recovery().unknown.len()), (MAX_SPARES, 0));
+
     log.prepare().expect("prepares");
     assert_eq!((spares(&disk), log.stats().recycled), (2, 2));
     assert_eq!(log.last_index(), 80);
@@ -263,7 +265,8 @@ fn what_a_reader_holds_is_never_written_over() {
 
     for held_by in holders {
         let tmp = tempfile::tempdir().expect("tempdir");
-        let options = Options::new().segment_size(SEGMENT_SIZE);
+        // The thread would prepare segments at its own pace, and so change how many are recycled.
+        let options = Options::new().segment_size(SEGMENT_SIZE).maintainer(false);
         let mut log = options.create(tmp.path(), b"").expect("creates");
         for first in (1..40).step_by(10) {
             append(&log, &Batch::of(&full_segment(first, 1)));

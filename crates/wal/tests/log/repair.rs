@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use assert_matches::assert_matches;
-use oarlock_wal::repair::{ApplyOptions, Cut, Finding, Plan, Remedy, RepairError, Weight};
+use oarlock_wal::repair::{ApplyOptions, Cut, Finding, Plan, Remedy, RepairError, Severity};
 use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
-use oarlock_wal::{Batch, Damage, Entry, Error, HardState, SnapshotMark, Vfs, Wal};
+use oarlock_wal::{Batch, Content, Damage, Entry, Error, HardState, SnapshotMark, Vfs, Wal};
 
 use crate::util::{
     BLOCK, DIR, FRAME_COUNT_OFFSET, FRAME_KIND_OFFSET, FRAMES_START, LOG_ID, MARK_SLOTS, SECTOR,
@@ -84,6 +84,7 @@ fn a_whole_or_torn_log_needs_no_repair() {
     let before = changes(&disk);
     assert_eq!((plan(&disk).finding, plan(&disk).remedy), (Finding::Whole, Remedy::Nothing));
     assert_eq!(changes(&disk), before, "a plan changes nothing");
+
     let log = reopen(&disk).expect("opens");
     let used = end_of(&log);
     disk.tamper(segment(used.segment().0), |bytes| {
@@ -115,14 +116,17 @@ fn damage_in_the_middle_is_cut_off_only_when_told_and_a_copy_is_kept() {
     );
     assert!(first_after.is_some(), "{plan}");
     let cut = cut(&plan);
-    assert_eq!((cut.lost.weight, plan.weight()), (Weight::Acknowledged, Weight::Acknowledged));
+    assert_eq!(
+        (cut.lost.severity, plan.severity()),
+        (Severity::Acknowledged, Severity::Acknowledged)
+    );
     assert_eq!(cut.lost.entries, Some(cut.last.index + 1..=LAST_INDEX), "{plan}");
     assert!(cut.lost.proven > cut.at && cut.lost.records > 5, "{plan}");
     assert!(plan.to_string().contains("remove the member"), "{plan}");
 
     let refused = plan.apply(&ApplyOptions::new());
     assert!(
-        matches!(refused, Err(RepairError::Loss { weight: Weight::Acknowledged })),
+        matches!(refused, Err(RepairError::Loss { severity: Severity::Acknowledged })),
         "{refused:?}"
     );
     assert_eq!(files(&disk, DIR), before, "nothing was changed");
@@ -146,11 +150,44 @@ fn damage_in_the_middle_is_cut_off_only_when_told_and_a_copy_is_kept() {
 }
 
 #[test]
+fn a_foreign_frame_behind_a_sealed_segment_is_no_place_to_cut() {
+    // A large entry does not fit behind the first. So the other log has a frame where this one's segment ends.
+    let log_of = |fill: u8, len| {
+        let disk = SimDisk::new();
+        let log = options(&disk).create(DIR, b"me").expect("creates");
+        append(&log, &Batch::of(&[Entry::new(1, 1, 0, vec![fill; 4000])]));
+        for index in 2..=6 {
+            append(&log, &Batch::of(&sized_entries(index..index + 1, 1, len)));
+            log.finish_segment().expect("finishes");
+        }
+        log.close().expect("closes");
+        disk
+    };
+    let frame_of = |disk: &SimDisk, nth: usize| {
+        let records = options(disk).dump(DIR).expect("a dump").map(|record| record.expect("whole"));
+        let mut frames = records.filter(|record| matches!(record.content, Content::Entries { .. }));
+        let frame = frames.nth(nth).expect("written");
+        let start = frame.lsn.offset() as usize;
+        (Path::new(DIR).join(frame.lsn.segment().to_string()), start..start + frame.len as usize)
+    };
+    let disk = log_of(1, SEGMENT_LEN - FRAMES_START - 3000);
+    let other = log_of(2, 100);
+
+    let (file, foreign) = frame_of(&other, 1);
+    let bytes = other.contents(&file).expect("there");
+    let (damaged, late) = frame_of(&disk, 4);
+    disk.tamper(&file, |own| own[foreign.clone()].copy_from_slice(&bytes[foreign.clone()]));
+    disk.tamper(&damaged, |own| own[late.start + 100] ^= 1);
+
+    assert_eq!(cut(&plan(&disk)).last.index, 4);
+}
+
+#[test]
 fn a_plan_reports_the_loss_of_committed_entries() {
     let (disk, _) = closed_log(50);
     disk.tamper(segment(2), |bytes| bytes[MID_SEGMENT] ^= 1);
     let plan = plan(&disk);
-    assert_eq!(plan.weight(), Weight::Committed, "{plan}");
+    assert_eq!(plan.severity(), Severity::Committed, "{plan}");
     assert_eq!(cut(&plan).lost.commit, 50);
     assert!(plan.to_string().contains("COMMITTED ENTRIES WOULD BE LOST"), "{plan}");
 }
@@ -172,9 +209,11 @@ fn damage_before_the_snapshot_costs_nothing() {
         front.removed.len() == 2 && front.snapshot.index == 45 && *front.kept.end() == 79,
         "{plan}"
     );
+
     let done = plan.apply(&ApplyOptions::new()).expect("nothing is lost");
     assert_eq!(done.last.index, 79);
     assert!(disk.contents(Path::new(COPY).join("00000002.wal")).is_some());
+
     let log = reopen(&disk).expect("opens");
     let first = log.first_index();
     assert!(first > 1 && first <= 46, "{first}");
@@ -190,28 +229,28 @@ type CauseDamage = fn(&SimDisk);
 
 #[test]
 fn every_kind_of_damage_has_a_plan() {
-    let cases: [(&str, Weight, CauseDamage); 7] = [
-        ("a segment is missing", Weight::Acknowledged, |disk| {
+    let cases: [(&str, Severity, CauseDamage); 7] = [
+        ("a segment is missing", Severity::Acknowledged, |disk| {
             disk.remove(&segment(2)).expect("removes");
             disk.sync_dir(Path::new(DIR)).expect("syncs");
         }),
-        ("a header is gone", Weight::Acknowledged, |disk| {
+        ("a header is gone", Severity::Acknowledged, |disk| {
             disk.tamper(segment(2), |bytes| bytes[..BEHIND_HEADERS].fill(0));
         }),
-        ("a file was cut", Weight::Acknowledged, |disk| {
+        ("a file was cut", Severity::Acknowledged, |disk| {
             disk.tamper(segment(2), |bytes| bytes.truncate(MID_SEGMENT));
         }),
-        ("another file has the name", Weight::Acknowledged, |disk| {
+        ("another file has the name", Severity::Acknowledged, |disk| {
             let other = disk.contents(segment(1)).expect("there");
             disk.tamper(segment(2), |bytes| *bytes = other);
         }),
-        ("the first half of a segment is gone", Weight::Acknowledged, |disk| {
+        ("the first half of a segment is gone", Severity::Acknowledged, |disk| {
             disk.tamper(segment(2), |bytes| bytes[FRAMES_START..MID_SEGMENT].fill(0));
         }),
-        ("a file has grown", Weight::Nothing, |disk| {
+        ("a file has grown", Severity::Nothing, |disk| {
             disk.tamper(segment(2), |bytes| bytes.extend([1; 4096]));
         }),
-        ("both mark slots are gone", Weight::Nothing, |disk| {
+        ("both mark slots are gone", Severity::Nothing, |disk| {
             disk.tamper(segment(2), |bytes| {
                 bytes[MARK_SLOTS[0]] ^= 1;
                 bytes[MARK_SLOTS[1]] ^= 1;
@@ -219,19 +258,19 @@ fn every_kind_of_damage_has_a_plan() {
         }),
     ];
 
-    for (name, weight, damage) in cases {
+    for (name, severity, damage) in cases {
         let (disk, entries) = closed_log(0);
         damage(&disk);
         assert!(matches!(options(&disk).open_read_only(DIR), Err(Error::Corrupt { .. })), "{name}");
 
         let plan = plan(&disk);
-        assert_eq!(plan.weight(), weight, "{name}: {plan}");
+        assert_eq!(plan.severity(), severity, "{name}: {plan}");
 
         let done = plan.apply(&lossy()).unwrap_or_else(|error| panic!("{name}: {error}: {plan}"));
         let log = reopen(&disk).unwrap_or_else(|error| panic!("{name}: {error}: {plan}"));
         assert_eq!(log.last_index(), done.last.index, "{name}");
         assert_eq!(all_entries(&log), entries[..done.last.index as usize], "{name}");
-        assert_eq!(done.last.index == LAST_INDEX, weight == Weight::Nothing, "{name}: {plan}");
+        assert_eq!(done.last.index == LAST_INDEX, severity == Severity::Nothing, "{name}: {plan}");
         assert_accepts_entries(&disk, &log);
     }
 }
@@ -259,10 +298,12 @@ fn any_zeroed_sector_can_be_cut_out() {
             }
             let context = format!("sector {sector} of segment {number}");
             let plan = plan(&disk);
+
             if plan.remedy == Remedy::None {
                 assert!(number == 1 && sector == FRAMES_START / SECTOR, "{context}: {plan}");
                 continue;
             }
+
             let done = plan.apply(&lossy()).unwrap_or_else(|error| panic!("{context}: {error}"));
             let log = reopen(&disk).unwrap_or_else(|error| panic!("{context}: {error}"));
             assert_eq!(all_entries(&log), entries[..done.last.index as usize], "{context}");
@@ -416,7 +457,7 @@ fn an_unreadable_part_may_have_been_acknowledged() {
         damage(&disk, last, FRAMES_START + 200);
 
         let plan = plan(&disk);
-        assert_eq!(plan.weight(), Weight::Acknowledged, "{name}: {plan}");
+        assert_eq!(plan.severity(), Severity::Acknowledged, "{name}: {plan}");
         assert!(cut(&plan).lost.unseen, "{name}: {plan}");
 
         let refused = plan.apply(&ApplyOptions::new());
@@ -433,7 +474,7 @@ fn truncation_at_the_end_of_a_closed_log_loses_nothing() {
     let end = options(&disk).open_read_only(DIR).expect("whole").end();
     disk.tamper(segment(end.segment().0), |bytes| bytes.truncate(end.offset() as usize));
     let plan = plan(&disk);
-    assert_eq!(plan.weight(), Weight::Nothing, "{plan}");
+    assert_eq!(plan.severity(), Severity::Nothing, "{plan}");
     plan.apply(&ApplyOptions::new()).expect("nothing is lost");
     assert_eq!(all_entries(&reopen(&disk).expect("opens")), entries);
 }
@@ -463,7 +504,7 @@ fn swapped_names_are_to_be_put_back_first() {
     swap();
     let plan = plan(&disk);
     assert!(plan.to_string().contains("give 00000002.wal the name 00000003.wal"), "{plan}");
-    assert!(plan.weight() > Weight::Nothing, "{plan}");
+    assert!(plan.severity() > Severity::Nothing, "{plan}");
     swap();
     assert_eq!(all_entries(&reopen(&disk).expect("opens")), entries);
 }

@@ -71,6 +71,7 @@ fn a_power_cut_around_an_awaited_segment_loses_nothing() {
         }
         log.close().expect("closes");
         assert_eq!(disk.count(Op::Allocate), 2);
+
         for point in disk.crash_points() {
             for unsynced in point.disk.outcomes(4) {
                 let case = format!("{unsynced:?} after {} changes", point.changes);

@@ -48,6 +48,7 @@ fn each_unsynced_sector_is_lost_or_kept_for_itself() {
     file.sync_all().expect("syncs");
     file.write_all_at(&[2; 4 * SECTOR], 0).expect("writes");
     assert_eq!(disk.unsynced(), 4);
+
     let mut seen = BTreeSet::new();
     for outcome in disk.outcomes(64) {
         let after = read(&disk.fork().reboot(outcome));
@@ -60,6 +61,7 @@ fn each_unsynced_sector_is_lost_or_kept_for_itself() {
         }
         seen.insert(sectors);
     }
+
     for expected in [[1, 1, 1, 1], [2, 2, 2, 2], [1, 2, 1, 1], [2, 2, 1, 2]] {
         assert!(seen.contains(expected.as_slice()), "{expected:?} was never tried");
     }
@@ -97,6 +99,7 @@ fn names_are_durable_with_their_directory_only() {
     new.sync_all().expect("syncs");
     disk.rename(Path::new("/d/tmp"), Path::new(FILE)).expect("renames");
     assert_eq!(read(&disk), b"new");
+
     let names = |outcome| {
         let after = disk.fork().reboot(outcome);
         (read(&after), after.list(Path::new(DIR)).expect("is there").len())
@@ -264,6 +267,7 @@ fn a_sync_in_flight_covers_what_was_written_before_it_began() {
     });
     let trace = disk.trace();
     let position = |wanted: &dyn Fn(&Event) -> bool| trace.iter().position(wanted).expect("traced");
+
     assert!(
         position(&|e| e.is(Op::Sync, FILE)) > position(&|e| *e == Event::Note("written".into()))
     );
@@ -288,14 +292,19 @@ fn files_read_back_and_handles_keep_their_rights() {
     let (disk, file) = disk();
     file.write_all_at(b"oars", 2).expect("writes");
     assert_eq!(file.len().expect("len"), 6);
-    assert_eq!(file.view(0, 6).expect("views"), &b"\0\0oars"[..]);
-    assert_eq!(file.view(3, 4).expect_err("short").kind(), ErrorKind::UnexpectedEof);
-    assert_eq!(file.view(u64::MAX, 1).expect_err("far").kind(), ErrorKind::UnexpectedEof);
+
+    // SAFETY: the views of a simulated file are copies.
+    let view = |offset, len| unsafe { file.view(offset, len) };
+    assert_eq!(view(0, 6).expect("views"), &b"\0\0oars"[..]);
+    assert_eq!(view(3, 4).expect_err("short").kind(), ErrorKind::UnexpectedEof);
+    assert_eq!(view(u64::MAX, 1).expect_err("far").kind(), ErrorKind::UnexpectedEof);
+
     let reader = disk.open(Path::new(FILE), Access::Read).expect("opens");
     assert_eq!(
         reader.write_all_at(b"x", 0).expect_err("read only").kind(),
         ErrorKind::PermissionDenied
     );
+
     assert_eq!(
         disk.create_new(Path::new(FILE)).expect_err("is there").kind(),
         ErrorKind::AlreadyExists
@@ -308,6 +317,7 @@ fn files_read_back_and_handles_keep_their_rights() {
         disk.create_new(Path::new("/e/g")).expect_err("no directory").kind(),
         ErrorKind::NotFound
     );
+
     disk.create_dir_all(Path::new("/d/sub/dir")).expect("creates");
     assert_eq!(disk.list(Path::new(DIR)).expect("lists"), ["f", "sub"]);
     assert!(disk.tamper(FILE, |bytes| bytes[2] ^= 1));
@@ -341,6 +351,7 @@ fn every_combination_is_tried_if_few_items_are_unsynced() {
     assert!(images(disk.every_outcome(16, 0)).len() >= 8, "there or not, each; and drawn ones");
     let file = |outcome| disk.after(outcome).contents("/d/a").expect("durable");
     assert_eq!(file(Unsynced::Each(0)), [1; 3 * SECTOR]);
+
     // The name comes first, then the sectors.
     let zeros = file(Unsynced::Each(2 << 2 | 1 << 4));
     assert_eq!(zeros[..20], [1; 20], "not touched by the write");
@@ -381,6 +392,7 @@ fn rot_changes_one_synced_sector_and_nothing_else() {
     file.sync_data().expect("syncs");
     file.write_all_at(&[2; SECTOR], SECTOR as u64).expect("writes"); // not synced
     file.set_len(4096).expect("grows"); // by zeros
+
     let mut seen = BTreeSet::new();
     for seed in 0..100 {
         let disk = disk.fork();
@@ -397,4 +409,18 @@ fn rot_changes_one_synced_sector_and_nothing_else() {
     }
     assert_eq!(seen, [(0, false), (0, true), (2, false), (2, true)].into());
     assert_eq!(disk.rot(0, |path| path != Path::new(FILE)), None);
+}
+
+#[test]
+fn a_removed_directory_may_be_back_until_its_parent_is_synced() {
+    let (disk, dir) = (SimDisk::new(), Path::new("/boat/oars"));
+    disk.create_dir_all(dir).and_then(|()| disk.remove_dir(dir)).expect("no fault");
+    let is_there = |outcome| disk.after(outcome).list(dir).is_ok();
+    assert_eq!(
+        (disk.unsynced(), is_there(Unsynced::Lost), is_there(Unsynced::Kept)),
+        (1, true, false)
+    );
+
+    disk.sync_dir(Path::new("/boat")).expect("no fault");
+    assert_eq!((disk.unsynced(), is_there(Unsynced::Lost)), (0, false));
 }

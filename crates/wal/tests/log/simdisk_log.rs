@@ -156,7 +156,7 @@ fn record_workload(seed: u64, count: usize) -> Recording {
 
         disk.note(format!("begun {number}"));
         let ticket = log
-            .append(&step.batch())
+            .append_replacing(&step.batch())
             .unwrap_or_else(|e| panic!("seed {seed}, batch {number}: {e}"));
         if rng.u8(..3) > 0 {
             log.wait(ticket).expect("no fault");
@@ -238,6 +238,7 @@ fn a_power_cut_anywhere_loses_nothing_acknowledged() {
                 let after = point.disk.fork().reboot(outcome);
                 states_tried += 1;
                 let Some((log, found)) = promise.check(&after, &states, &context) else { continue };
+
                 // The log accepts further entries.
                 let entry = Entry::new(states[found].last + 1, 99, 0, "after");
                 let ticket = log.append(&Batch::of(std::slice::from_ref(&entry)));
@@ -398,9 +399,11 @@ fn a_full_disk_costs_nothing_acknowledged() {
         index += 1;
         assert!(index < 100, "the disk never filled up");
     };
+
     assert!(matches!(error, Error::NoSpace { .. }), "{error}");
     assert_eq!(log.last_index(), index - 1);
     assert_eq!(log.entry(1).expect("readable"), entry(1)[0]);
+
     disk.set_capacity(None);
     let ticket = log.append(&Batch::of(&entry(index))).expect("space again");
     log.wait(ticket).expect("no fault");
@@ -467,6 +470,7 @@ fn appends_go_on_while_a_sync_is_in_flight() {
     });
     let before = options(&disk.fork().reboot(Unsynced::Lost)).open(DIR).expect("whole");
     assert_eq!(before.last_index(), 1);
+
     log.wait(second).expect("no fault");
     let after = options(&disk.reboot(Unsynced::Lost)).open(DIR).expect("whole");
     assert_eq!(after.last_index(), 2);

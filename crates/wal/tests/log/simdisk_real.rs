@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use oarlock_wal::testing::SimDisk;
-use oarlock_wal::vfs::{Access, File};
+use oarlock_wal::vfs::{Access, File, Lock};
 use oarlock_wal::{RealVfs, Vfs};
 
 /// One of the two disks, with the files that were opened on it.
@@ -12,12 +12,13 @@ struct Side {
     vfs: Box<dyn Vfs>,
     dir: PathBuf,
     files: Vec<(Box<dyn File>, Access)>,
+    locks: Vec<Box<dyn Lock>>,
 }
 
 impl Side {
     fn new(vfs: impl Vfs, dir: &Path) -> Self {
         vfs.create_dir_all(dir).expect("creates");
-        Self { vfs: Box::new(vfs), dir: dir.to_owned(), files: Vec::new() }
+        Self { vfs: Box::new(vfs), dir: dir.to_owned(), files: Vec::new(), locks: Vec::new() }
     }
 
     /// The result of one random operation, as text. Both sides get equal generators.
@@ -60,7 +61,8 @@ impl Side {
                         let mut buf = vec![0; len];
                         describe(file.read_exact_at(&mut buf, offset).map(|()| buf))
                     }
-                    9 => describe(file.view(offset, len)),
+                    // SAFETY: the view is dropped before the next operation.
+                    9 => describe(unsafe { file.view(offset, len) }),
                     // Only to grow: a file that was mapped is not truncated through another handle.
                     10 => match file.len().and_then(|len| file.set_len(len.max(offset))) {
                         Err(_) => "refused".into(),
@@ -72,6 +74,29 @@ impl Side {
         };
 
         describe(opened.map(|file| self.files.push((file, access))))
+    }
+
+    /// As [`step`](Self::step), for the operations on directories and locks, and the questions about names.
+    fn step_on_names(&mut self, rng: &mut fastrand::Rng) -> String {
+        let file = |rng: &mut fastrand::Rng| self.dir.join(["a", "b", "c", "d"][rng.usize(..4)]);
+        let (below, lock) = (self.dir.join("below"), self.dir.join("LOCK"));
+        match rng.u8(..12) {
+            0 => describe(self.vfs.rename_new(&file(rng), &file(rng))),
+            1 => describe(self.vfs.create_dir_all(&below)),
+            2 => describe(self.vfs.create_new(&below.join("e")).map(drop)),
+            3 => describe(self.vfs.remove(&below.join("e"))),
+            4 => describe(self.vfs.remove_dir(&below)),
+            5 => describe(self.vfs.remove_dir(&file(rng))),
+            6 => describe(self.vfs.lock(&lock).map(|held| self.locks.push(held))),
+            7 => describe(self.vfs.remove(&lock)),
+            8 => describe(self.vfs.is_locked(&lock)),
+            9 => describe(Ok(self.locks.pop().is_some())),
+            10 => self.locks.iter().map(|held| describe(held.is_in_place())).collect(),
+            _ => {
+                let path = file(rng);
+                self.files.iter().map(|(open, _)| describe(open.has_name(&path))).collect()
+            }
+        }
     }
 }
 
@@ -88,11 +113,11 @@ fn any_sequence_of_operations_gets_the_same_answers() {
         let (mut sim_rng, mut real_rng) =
             (fastrand::Rng::with_seed(seed), fastrand::Rng::with_seed(seed));
         for step in 0..200 {
-            assert_eq!(
-                sim.step(&mut sim_rng),
-                real.step(&mut real_rng),
-                "seed {seed}, step {step}"
-            );
+            for act in [Side::step, Side::step_on_names] {
+                let (simulated, expected) =
+                    (act(&mut sim, &mut sim_rng), act(&mut real, &mut real_rng));
+                assert_eq!(simulated, expected, "seed {seed}, step {step}");
+            }
         }
     }
 }

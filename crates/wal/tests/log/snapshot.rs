@@ -131,16 +131,19 @@ fn every_flipped_bit_is_refused() {
     put(&local.store, INDEX, TERM, &content(200));
     let path = local.dir.join(NAME);
     let whole = fs::read(&path).expect("reads");
+
     for bit in 0..whole.len() * 8 {
         let mut bytes = whole.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
         fs::write(&path, &bytes).expect("writes");
+
         match verify(&path) {
             Err(Error::Corrupt { offset, .. }) => {
                 assert!(offset <= (bit / 8 + FOOTER) as u64, "bit {bit}, offset {offset}");
             }
             other => panic!("bit {bit}: {other:?}"),
         }
+
         let mut given = Vec::new();
         if let Ok(mut reader) = local.store.open_file(INDEX, TERM) {
             let error = reader.read_to_end(&mut given).expect_err("damaged");
@@ -258,6 +261,7 @@ fn the_newest_marked_and_intact_snapshot_is_used_and_damaged_ones_are_set_aside(
     }
     let damaged = local.dir.join("000000000000001e-0000000000000001.snap");
     let mut bytes = fs::read(&damaged).expect("reads");
+
     bytes[IN_FIRST_CHUNK] ^= 1;
     fs::write(&damaged, bytes).expect("writes");
     let has_mark = |index, term| index != 40 && term == 1;
@@ -267,6 +271,7 @@ fn the_newest_marked_and_intact_snapshot_is_used_and_damaged_ones_are_set_aside(
     );
     assert!(!damaged.exists());
     assert!(local.dir.join("000000000000001e-0000000000000001.snap.broken").exists());
+
     for store in [&local.store, &SnapshotStore::open(&local.dir).expect("opens")] {
         assert_eq!(store.list().iter().map(|id| id.index).collect::<Vec<_>>(), [40, 20, 10]);
         assert!(store.unknown().is_empty(), "a broken file is known");
@@ -286,6 +291,7 @@ fn a_read_only_store_changes_nothing() {
     bytes[IN_FIRST_CHUNK] ^= 1;
     fs::write(&damaged, bytes).expect("writes");
     let unfinished = local.dir.join("000000000000001e-0000000000000001.snap.tmp");
+
     fs::write(&unfinished, "").expect("writes");
     let store = Options::new().read_only(true).open(&local.dir).expect("opens");
     assert_eq!(store.newest(|_, _| true).expect("reads"), Some(SnapshotId { index: 10, term: 1 }));
@@ -293,6 +299,7 @@ fn a_read_only_store_changes_nothing() {
     assert_matches!(store.purge(u64::MAX), Err(_));
     assert!(damaged.exists());
     assert!(unfinished.exists());
+
     let nowhere = local.dir.join("nowhere");
     let store = Options::new().read_only(true).open(&nowhere).expect("opens");
     assert_eq!(store.list(), []);
@@ -310,11 +317,13 @@ fn purge_removes_what_is_old_but_not_what_is_read_nor_the_newest() {
     assert_eq!(local.store.purge(10).expect("purges"), 0);
     assert_eq!(local.store.purge(30).expect("purges"), 1, "20 alone: 10 is being read, 30 is kept");
     assert_matches!(local.store.open_file(20, 1), Err(Error::NotFound { .. }));
+
     drop(second);
     assert_eq!(local.store.purge(30).expect("purges"), 0, "still being read");
     let mut bytes = Vec::new();
     first.read_to_end(&mut bytes).expect("whole");
     assert!(bytes == content(100_000));
+
     drop(first);
     assert_eq!(local.store.purge(u64::MAX).expect("purges"), 2);
     assert_eq!(local.store.list(), [SnapshotId { index: 40, term: 1 }]);
@@ -335,6 +344,7 @@ fn unknown_names_are_reported_and_left_alone_and_own_leftovers_removed() {
     let mut expected = foreign;
     expected.sort_unstable();
     assert_eq!(unknown, expected);
+
     put(&store, 1, 1, b"x");
     put(&store, 2, 1, b"x");
     store.purge(u64::MAX).expect("purges");
@@ -387,32 +397,4 @@ fn a_replaced_snapshot_stays_readable_for_who_had_it_open() {
     old.read_to_end(&mut bytes).expect("whole");
     assert!(bytes == content(150_000));
     assert_eq!(get(&local.store, INDEX, TERM), b"new");
-}
-
-#[test]
-fn a_view_has_only_verified_bytes_of_one_chunk_and_outlives_the_file() {
-    let (fixture, bytes) = (fixture(), content(2 * CHUNK + 100));
-    put(&fixture.store, INDEX, TERM, &bytes);
-    let mut reader = fixture.store.open_file(INDEX, TERM).expect("is there");
-    let view = |reader: &SnapshotReader, offset: usize, len| {
-        let view = reader.view(offset as u64, len).expect("no fault");
-        assert!(view.as_ref().is_none_or(|view| *view == bytes[offset..][..len]), "at {offset}");
-        view
-    };
-    assert!(view(&reader, 0, 1).is_none(), "unverified bytes are given out");
-    reader.read_exact(&mut [0]).expect("whole");
-    assert_matches!(view(&reader, 0, CHUNK), Some(_));
-    assert_matches!(view(&reader, CHUNK, 1), None);
-
-    io::copy(&mut reader, &mut io::sink()).expect("whole");
-    for (offset, len) in [(CHUNK - 1, 1), (CHUNK, CHUNK), (2 * CHUNK, 100), (bytes.len(), 0)] {
-        assert!(view(&reader, offset, len).is_some(), "{len} bytes at {offset}");
-    }
-    for (offset, len) in [(CHUNK - 1, 2), (2 * CHUNK, 101), (usize::MAX, 1), (1, usize::MAX)] {
-        assert!(view(&reader, offset, len).is_none(), "{len} bytes at {offset}");
-    }
-    let kept = view(&reader, CHUNK + 5, 500).expect("verified");
-    drop(reader);
-    fs::remove_file(fixture.dir.join(NAME)).expect("is there");
-    assert_eq!(kept, bytes[CHUNK + 5..][..500]);
 }

@@ -2,29 +2,23 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use assert_matches::assert_matches;
+use oarlock_ports::wait_until;
 use oarlock_wal::testing::{Event, Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::vfs::{Access, File, Lock};
-use oarlock_wal::{Batch, Error, Maintainer, Observer, SnapshotMark, Vfs, Wal};
+use oarlock_wal::{Batch, Entry, Error, Maintainer, Observer, SnapshotMark, Vfs, Wal};
 
-use crate::util::{DIR, append, full_segment, options, reopen, sized_entries, small_entries};
+use crate::util::{
+    DIR, all_entries, append, full_segment, options, reopen, sized_entries, small_entries,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Waits until `done` returns true, or fails.
-fn wait_until(what: &str, done: impl Fn() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !done() {
-        assert!(Instant::now() < deadline, "still waiting for {what}");
-        thread::yield_now();
-    }
-}
 
 #[test]
 fn callers_that_wait_together_share_a_sync() {
@@ -48,6 +42,7 @@ fn callers_that_wait_together_share_a_sync() {
         drop(held);
         std::iter::once(one).chain(others).map(|t| t.join().expect("no panic")).collect()
     });
+
     assert!(threads.iter().all(Result::is_ok));
     let syncs = log.stats().syncs;
     assert!((2..=3).contains(&syncs), "nine callers, {syncs} syncs");
@@ -92,6 +87,40 @@ fn every_wait_ends_while_callers_come_and_go() {
     assert_eq!(log.last_index(), last);
 }
 
+#[test]
+fn threads_that_push_get_an_index_each_and_lose_nothing() {
+    let disk = SimDisk::new();
+    let log = options(&disk).create(DIR, b"").expect("creates");
+    let push = |name: u8, number: u8| {
+        let data = [name, number].repeat(100);
+        let (index, ticket) = log.push(1, name, data.clone()).expect("appends");
+        log.wait(ticket).expect("syncs");
+        assert!(log.durable_index() >= index, "W20: {} after {index}", log.durable_index());
+        Entry::new(index, 1, name, data)
+    };
+
+    let mut pushed: Vec<_> = thread::scope(|scope| {
+        let all = move |name| (0..50).map(|number| push(name, number)).collect::<Vec<_>>();
+        let threads: Vec<_> = (0..8).map(|name| scope.spawn(move || all(name))).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("no panic")).collect()
+    });
+    pushed.sort_by_key(|entry| entry.index);
+    assert_eq!(all_entries(&reopen(&disk.reboot(Unsynced::Lost)).expect("opens")), pushed, "W19");
+    assert_eq!((log.stats().appends, log.stats().entries), (400, 400));
+}
+
+#[test]
+fn a_push_continues_a_snapshot_and_uses_up_no_index_if_it_is_refused() {
+    let log = options(&SimDisk::new()).create(DIR, b"").expect("creates");
+    append(&log, &Batch::install(SnapshotMark::new(9, 1, "")));
+    assert_matches!(log.push(1, 0, vec![0; 1 << 20]), Err(Error::TooLarge { .. }));
+    assert_matches!(log.push(u64::MAX, 0, ""), Err(Error::TermTooLarge { .. }));
+    assert_matches!(log.push(1, 0, ""), Ok((10, _)));
+
+    append(&log, &Batch::install(SnapshotMark::new(u64::MAX - 1, 1, "")));
+    assert_matches!(log.push(1, 0, ""), Err(Error::Gap { .. }));
+}
+
 /// W1, checked at the interface to the disk: the sync that covers a batch ends before its wait does.
 #[test]
 fn a_wait_ends_after_the_sync_that_covers_it() {
@@ -104,6 +133,7 @@ fn a_wait_ends_after_the_sync_that_covers_it() {
         disk.note("acknowledged");
     }
     let note = |event: &Event, what: &str| matches!(event, Event::Note(note) if note == what);
+
     let (mut written, mut synced, mut acknowledged) = (false, false, 0);
     for event in disk.trace() {
         match &event {
@@ -186,6 +216,7 @@ fn a_maintainer_prepares_marks_when_idle_and_ends_with_its_owner() {
     append(&log, &Batch::of(&rolled[14..]));
     wait_until("the marks of both segments", || log.stats().marks >= 3);
     assert_eq!(log.stats().foreground_rolls, 0, "a segment was ready");
+
     drop(maintainer); // returns once the thread has ended
     log.close().expect("closes");
     let log = reopen(&disk).expect("opens");
@@ -318,9 +349,11 @@ fn an_observer_hears_of_syncs_appends_and_rolls() {
             self.0.lock()[2] += 1;
         }
     }
+
     let disk = SimDisk::new();
     let counting = Arc::new(Counting::default());
     let log: Wal = options(&disk).observer(counting.clone()).create(DIR, b"").expect("creates");
+
     append(&log, &Batch::of(&sized_entries(1..=15, 1, 1000)));
     append(&log, &Batch::of(&sized_entries(16..=30, 1, 1000)));
     assert_eq!(*counting.0.lock(), [2, 2, 1]);
@@ -342,6 +375,7 @@ fn a_second_close_waits_for_the_first() {
         let held = disk.hold_syncs();
         let first = thread::spawn(move || log.close().is_ok());
         assert!(held.wait_for(1, TIMEOUT), "the first one syncs");
+
         let second = thread::spawn({
             let disk = disk.clone();
             move || (other.close().is_ok(), reopen(&disk).map(drop))
@@ -401,8 +435,28 @@ impl Vfs for PausingDisk {
         self.disk.sync_dir(dir)
     }
 
+    fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
+        self.disk.absolute(path)
+    }
+
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.disk.rename_new(from, to)
+    }
+
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        self.disk.remove_dir(dir)
+    }
+
+    fn is_locked(&self, path: &Path) -> io::Result<bool> {
+        self.disk.is_locked(path)
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         self.disk.lock(path)
+    }
+
+    fn is_simulated(&self) -> bool {
+        true
     }
 }
 

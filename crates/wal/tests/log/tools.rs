@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use assert_matches::assert_matches;
 use oarlock_wal::examine::{End, Progress, SnapshotState};
 use oarlock_wal::testing::{Event, Op, SimDisk, Unsynced};
-use oarlock_wal::{Batch, Content, Error, Follow, News, Options, SnapshotMark, Vfs, snapshot};
+use oarlock_wal::{
+    Batch, Content, Error, Follow, FollowEvent, Options, SnapshotMark, Vfs, snapshot,
+};
 use parking_lot::Mutex;
 
 use crate::util::{
@@ -53,6 +55,7 @@ fn a_crash_while_creating_leaves_no_log_or_a_whole_one() {
     disk.record();
     drop(options(&disk).create(DIR, b"me").expect("creates"));
     disk.note("created");
+
     let mut seen = [0; 2];
     for point in disk.crash_points() {
         for outcome in point.disk.outcomes(10) {
@@ -125,6 +128,7 @@ fn a_dump_shows_every_record_and_where_it_cannot_go_on() {
     assert!(lines[0].contains("segment of 32768 B") && lines[0].contains("mark 1:"), "{lines:#?}");
     assert!(lines[1].contains("checkpoint") && lines[2].contains("entries 1..=3"), "{lines:#?}");
     assert!(lines[3].contains("compact: index 2 of term 1"), "{lines:#?}");
+
     let in_entries_frame = FRAMES_START + 72;
     disk.tamper(segment(1), |bytes| bytes[in_entries_frame] ^= 1);
     let records: Vec<_> = dump(&disk).collect();
@@ -139,11 +143,13 @@ fn a_dump_shows_every_record_and_where_it_cannot_go_on() {
 fn a_reader_keeps_what_it_reads() {
     let tmp = tempfile::tempdir().expect("tempdir");
     let dir = tmp.path().join("wal");
-    let log = Options::new().segment_size(SEGMENT_SIZE).create(&dir, b"").expect("creates");
+    let options = Options::new().segment_size(SEGMENT_SIZE).maintainer(false); // its thread changes the size
+    let log = options.create(&dir, b"").expect("creates");
     for first in (1..=60).step_by(10) {
         append(&log, &Batch::of(&sized_entries(first..first + 10, 1, 1000)));
     }
     let held = log.entries(1..11, u64::MAX).expect("reads");
+
     append(&log, &Batch::compact(SnapshotMark::new(55, 1, "")));
     let (size, segments) = (log.size(), log.stats().segments);
     let released = log.release(50).expect("covered");
@@ -153,6 +159,7 @@ fn a_reader_keeps_what_it_reads() {
     assert_matches!(log.entry(10), Err(Error::OutOfRange { .. }));
     let base = log.first_index() - 1;
     assert_eq!(log.term(base).expect("the one before the first"), 1);
+
     log.close().expect("closes");
     assert_eq!(held, sized_entries(1..11, 1, 1000));
     let log = Options::new().open(&dir).expect("opens");
@@ -195,7 +202,8 @@ fn files_and_directories_are_for_their_owner_only() {
     use std::os::unix::fs::PermissionsExt;
     let tmp = tempfile::tempdir().expect("tempdir");
     let dir = tmp.path().join("wal");
-    let log = Options::new().segment_size(SEGMENT_SIZE).create(&dir, b"").expect("creates");
+    let options = Options::new().segment_size(SEGMENT_SIZE).maintainer(false); // it has temporary files
+    let log = options.create(&dir, b"").expect("creates");
     log.prepare().expect("prepares");
     let mode = |path: &std::path::Path| {
         std::fs::metadata(path).expect("exists").permissions().mode() & 0o777
@@ -211,9 +219,9 @@ fn poll_all(follow: &mut Follow) -> (Vec<u64>, usize) {
     let (mut indexes, mut missed) = (Vec::new(), 0);
     loop {
         match follow.poll().expect("follows") {
-            News::Nothing => return (indexes, missed),
-            News::Missed { .. } => missed += 1,
-            News::Batch(records) => {
+            FollowEvent::Nothing => return (indexes, missed),
+            FollowEvent::Missed { .. } => missed += 1,
+            FollowEvent::Batch(records) => {
                 assert!(records.iter().rev().skip(1).all(|r| r.more), "a batch is whole");
                 for record in records {
                     if let Content::Entries { entries } = record.content {
@@ -221,7 +229,9 @@ fn poll_all(follow: &mut Follow) -> (Vec<u64>, usize) {
                     }
                 }
             }
-            News::Segment(header) => assert!(header.to_string().contains("log 0000000000000007")),
+            FollowEvent::Segment(header) => {
+                assert!(header.to_string().contains("log 0000000000000007"));
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -283,15 +293,17 @@ fn a_follower_stops_at_damage_and_names_it() {
     }
     log.close().expect("closes");
     let in_first_batch = 15_000;
+
     disk.tamper(segment(1), |bytes| bytes[in_first_batch] ^= 1);
     let mut follow = options(&disk).follow(DIR).expect("follows");
     let error = loop {
         match follow.poll() {
-            Ok(News::Nothing) => panic!("it waits for what will never come"),
+            Ok(FollowEvent::Nothing) => panic!("it waits for what will never come"),
             Ok(_) => {}
             Err(error) => break error,
         }
     };
+
     let shown = options(&disk).dump(DIR).expect("opens").filter_map(Result::ok);
     let footers = shown.filter(|record| matches!(record.content, Content::Footer { .. })).count();
     assert!(footers > 2, "segments that were left have one");

@@ -146,7 +146,10 @@ fn visit_during(change: impl Fn(&Wal)) -> (Vec<u64>, Result<(), Error>) {
 
 #[test]
 fn a_read_never_joins_entries_that_were_replaced_with_their_successors() {
-    let overwrite = |log: &Wal, first| append(log, &Batch::of(&small_entries(first..=1100, 2)));
+    let overwrite = |log: &Wal, first| {
+        let ticket = log.append_replacing(&Batch::of(&small_entries(first..=1100, 2)));
+        log.wait(ticket.expect("appends")).expect("syncs");
+    };
     let changes: [&dyn Fn(&Wal); 4] = [
         &|log| overwrite(log, 10),
         &|log| {

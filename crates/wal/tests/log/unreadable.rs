@@ -1,12 +1,11 @@
 //! Blocks that the disk cannot read, and disks that only look so (W16).
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::sync::Arc;
 
-use oarlock_wal::repair::{ApplyOptions, Remedy, Weight};
+use oarlock_wal::repair::{ApplyOptions, Remedy, Severity};
 use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
-use oarlock_wal::vfs::{Access, File, Vfs};
-use oarlock_wal::{Batch, Damage, Entry, Error, HardState, SegmentId, SnapshotMark, snapshot};
+use oarlock_wal::{Batch, Damage, Entry, Error, HardState, SegmentId, SnapshotMark, Vfs, snapshot};
 
 use crate::util::{BLOCK, DIR, FRAMES_START, SEGMENT_LEN, append, end_of, options, segment};
 
@@ -62,7 +61,7 @@ fn any_unreadable_block_is_named_and_repaired_without_a_silent_loss() {
                 }
 
                 let plan = options.plan_repair(DIR).expect(&case);
-                let is_lossless = plan.weight() == Weight::Nothing;
+                let is_lossless = plan.severity() == Severity::Nothing;
                 let is_unused = is_closed && (number, block) >= end;
                 if block < FRAMES_START || (number, block + BLOCK) <= mark || is_unused {
                     assert!(is_lossless, "{case}: {plan}");
@@ -207,6 +206,7 @@ fn a_purge_does_not_take_a_skipped_snapshot_for_the_good_one() {
         assert!(disk.make_unreadable(&fourth, 10_000));
         assert_eq!(newest(&store), Some(2));
         assert_eq!(purge(), [4, 3, 2], "W16: a snapshot that may be needed is purged");
+
         if let Some(index) = written {
             save(&store, index, 20_000);
         } else {
@@ -304,49 +304,6 @@ fn a_lower_save_succeeds_after_the_skipped_snapshot_was_removed_by_hand() {
     disk.remove(skipped.as_ref()).expect("removes");
     save(&store, 1, 10);
     assert_eq!(Vec::from_iter(store.list().iter().map(|id| id.index)), [1]);
-}
-
-/// A wrapper that has only the required methods.
-#[derive(Debug)]
-struct Wrapper(Box<dyn File>);
-
-impl File for Wrapper {
-    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
-    }
-
-    fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        self.0.read_exact_at(buf, offset)
-    }
-
-    fn view(&self, offset: u64, len: usize) -> io::Result<bytes::Bytes> {
-        self.0.view(offset, len)
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        self.0.len()
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
-    }
-
-    fn sync_all(&self) -> io::Result<()> {
-        self.0.sync_all()
-    }
-}
-
-#[test]
-fn the_cached_reads_of_a_wrapper_do_not_show_that_the_disk_works() {
-    let disk = SimDisk::new();
-    let path = save(&snapshots(&disk), 1, 10);
-    let file = Wrapper(disk.open(path.as_ref(), Access::Read).expect("opens"));
-    let error = file.read_uncached_at(&mut [0], 0).expect_err("W16");
-    assert_eq!(error.kind(), io::ErrorKind::Unsupported);
 }
 
 #[cfg(target_os = "linux")]

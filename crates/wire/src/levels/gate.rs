@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use oarlock_membership::Levels;
 use raft::eraftpb::{Message, MessageType};
 
-use super::Rises;
+use super::LevelUpgrades;
 
 /// The limit of remembered peers that are no members, because any process can claim any id.
 const MAX_NON_MEMBERS: usize = 256;
@@ -17,9 +17,9 @@ const MAX_NON_MEMBERS: usize = 256;
 /// before the upgrade is proposed, or the upgrade is known when the peer is checked.
 #[doc(alias = "compatibility")]
 #[derive(Clone, Debug)]
-pub struct Gate {
+pub struct LevelGate {
     own: Levels,
-    rises: Rises,
+    level_upgrades: LevelUpgrades,
     /// The levels of a level upgrade that is being appended to this leader's log.
     proposed: Levels,
     peers: BTreeMap<u64, PeerLevels>,
@@ -36,7 +36,7 @@ struct PeerLevels {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the log is at level {needed}, the member reads up to {reads}: upgrade it, or raise the level that it is \
-     capped at (a library user sets Config::max_levels to Levels::ALL)"
+     capped at (Config::max_levels, in a program of your own)"
 )]
 #[non_exhaustive]
 pub struct NotReadable {
@@ -54,17 +54,17 @@ impl NotReadable {
     }
 }
 
-impl Gate {
+impl LevelGate {
     /// The gate of a member that reads up to `own`, and whose log contains these upgrades.
     #[must_use]
-    pub const fn new(own: Levels, rises: Rises) -> Self {
-        Self { own, rises, proposed: Levels::ZERO, peers: BTreeMap::new() }
+    pub const fn new(own: Levels, level_upgrades: LevelUpgrades) -> Self {
+        Self { own, level_upgrades, proposed: Levels::ZERO, peers: BTreeMap::new() }
     }
 
     /// The entries of the log that raise the levels.
     #[must_use]
-    pub const fn rises(&self) -> &Rises {
-        &self.rises
+    pub const fn level_upgrades(&self) -> &LevelUpgrades {
+        &self.level_upgrades
     }
 
     /// The levels that this member says it reads.
@@ -74,8 +74,8 @@ impl Gate {
     }
 
     /// The log has changed. Call this before any appended entry is sent.
-    pub fn follow(&mut self, rises: &Rises) {
-        self.rises.clone_from(rises);
+    pub fn follow(&mut self, level_upgrades: &LevelUpgrades) {
+        self.level_upgrades.clone_from(level_upgrades);
         self.proposed = Levels::ZERO;
     }
 
@@ -90,7 +90,7 @@ impl Gate {
             self.peers.insert(peer, PeerLevels { incarnation, reads });
         }
 
-        let needed = self.rises.in_log().higher(self.proposed);
+        let needed = self.level_upgrades.in_log().higher(self.proposed);
         if reads.covers(needed) { Ok(()) } else { Err(NotReadable { needed, reads }) }
     }
 
@@ -121,12 +121,12 @@ impl Gate {
             _ => None,
         };
         let Some((last, reads)) = last.zip(self.reads(message.to)) else { return true };
-        self.rises.beyond(reads).is_none_or(|first| last < first)
+        self.level_upgrades.beyond(reads).is_none_or(|first| last < first)
     }
 
     /// The target of the next level upgrade, if all `members` are connected and read more than the log's levels. From
     /// then on, peers that cannot read them are refused. Append the entry, and then call [`follow`](Self::follow).
-    pub fn rise(
+    pub fn propose_upgrade(
         &mut self,
         id: u64,
         members: &BTreeSet<u64>,
@@ -137,7 +137,7 @@ impl Gate {
             all = all.lower(self.reads(member).filter(|_| connected(member))?);
         }
 
-        let now = self.rises.in_log();
+        let now = self.level_upgrades.in_log();
         let to = now.higher(all);
         if to == now || all.library == 0 {
             return None; // only library level 1 has the entry that raises levels
@@ -182,50 +182,50 @@ mod tests {
     #[test]
     fn levels_rise_only_while_every_member_is_connected_and_reads_them() {
         let members = BTreeSet::from([1, 2, 3]);
-        let mut gate = Gate::new(TWO, Rises::default());
+        let mut gate = LevelGate::new(TWO, LevelUpgrades::default());
         gate.admit(2, 1, TWO).expect("nothing is asked for");
-        assert_eq!(gate.rise(1, &members, |_| true), None, "3 has said nothing");
+        assert_eq!(gate.propose_upgrade(1, &members, |_| true), None, "3 has said nothing");
         gate.admit(3, 1, Levels::ZERO).expect("nothing is asked for");
-        assert_eq!(gate.rise(1, &members, |_| true), None, "3 reads nothing new");
+        assert_eq!(gate.propose_upgrade(1, &members, |_| true), None, "3 reads nothing new");
         assert_eq!(gate.lacking(TWO, 1, members.clone(), |_| true), [(3, Some(Levels::ZERO))]);
         gate.admit(3, 2, ONE).expect("nothing is asked for");
-        assert_eq!(gate.rise(1, &members, |id| id != 2), None, "2 is not connected");
+        assert_eq!(gate.propose_upgrade(1, &members, |id| id != 2), None, "2 is not connected");
         let lacking = gate.lacking(TWO, 1, members.clone(), |id| id != 2);
         assert_eq!(lacking, [(2, None), (3, Some(ONE))]);
-        assert_eq!(gate.rise(1, &members, |_| true), Some(ONE), "as much as all read");
+        assert_eq!(gate.propose_upgrade(1, &members, |_| true), Some(ONE), "as much as all read");
     }
 
     #[test]
     fn a_peer_is_judged_by_what_the_log_holds_or_is_about_to() {
-        let mut gate = Gate::new(TWO, Rises::default());
+        let mut gate = LevelGate::new(TWO, LevelUpgrades::default());
         gate.admit(2, 1, ONE).expect("nothing is asked for");
-        assert_eq!(gate.rise(1, &BTreeSet::from([1, 2]), |_| true), Some(ONE));
+        assert_eq!(gate.propose_upgrade(1, &BTreeSet::from([1, 2]), |_| true), Some(ONE));
         let refused = NotReadable { needed: ONE, reads: Levels::ZERO };
         assert_eq!(gate.admit(2, 2, Levels::ZERO), Err(refused), "its entry is being appended");
-        gate.follow(&Rises::default());
+        gate.follow(&LevelUpgrades::default());
         gate.admit(2, 3, Levels::ZERO).expect("it came to nothing");
-        let mut rises = Rises::default();
-        rises.begin(7, ONE);
-        gate.follow(&rises);
+        let mut level_upgrades = LevelUpgrades::default();
+        level_upgrades.begin(7, ONE);
+        gate.follow(&level_upgrades);
         assert_eq!(gate.admit(2, 4, Levels::ZERO), Err(refused), "committed or not");
     }
 
     /// The connection was made before this member's log held the upgrade, which came from another leader.
     #[test]
     fn what_a_peer_cannot_read_is_not_sent_over_an_older_connection() {
-        let mut gate = Gate::new(TWO, Rises::default());
+        let mut gate = LevelGate::new(TWO, LevelUpgrades::default());
         gate.admit(2, 5, Levels::ZERO).expect("nothing is asked for");
         gate.admit(2, 4, TWO).expect("an earlier life, judged late");
         gate.admit(3, 1, ONE).expect("nothing is asked for");
-        let mut rises = Rises::default();
-        rises.begin(7, ONE);
-        gate.follow(&rises);
+        let mut level_upgrades = LevelUpgrades::default();
+        level_upgrades.begin(7, ONE);
+        gate.follow(&level_upgrades);
         assert!(gate.may_carry(&append(2, 6)), "it reads what comes before");
         assert!(!gate.may_carry(&append(2, 7)), "an entry that it cannot read is sent");
         assert!(gate.may_carry(&append(3, 7)));
         assert!(gate.may_carry(&append(4, 7)));
-        rises.apply(7, ONE);
-        gate.follow(&rises);
+        level_upgrades.apply(7, ONE);
+        gate.follow(&level_upgrades);
         assert!(!gate.may_carry(&append(2, 6)), "it would be told of what follows");
     }
 }

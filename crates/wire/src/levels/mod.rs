@@ -17,18 +17,14 @@
 //! | 7 | snapshots of `oarlock-service` that tell `Some(None)` from `None` |
 //!
 //! When a build can reach a level, the level is final. Later additions need the next one.
-//!
-//! [`Rises`] finds the level upgrades in a log. [`Gate`] decides which peers are admitted, what is sent to them, and
-//! when the next upgrade can be proposed. Both are values without threads or clocks, so simulations use them too.
 
 mod gate;
-pub use gate::{Gate, NotReadable};
+#[doc(hidden)]
+pub use gate::{LevelGate, NotReadable};
 
-mod rises;
-pub use rises::Rises;
-
-mod hello;
-pub use hello::Readable;
+mod level_upgrades;
+#[doc(hidden)]
+pub use level_upgrades::LevelUpgrades;
 
 /// The highest library level that this version reads and writes.
 pub const LIBRARY: u32 = 7;

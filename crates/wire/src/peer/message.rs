@@ -11,7 +11,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::fields::{Fields, Sink};
 use super::{MAX_ENTRIES, MAX_HEAD, RAFT, WireError, limit, route};
-use crate::proposal::header::varint;
+use crate::proposal::header::read_varint;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Snapshot {
@@ -130,7 +130,7 @@ fn columns_of(entries: &[Entry]) -> Result<Option<Columns<'_>>, WireError> {
     limit("message in entries", entries.len(), MAX_ENTRIES)?;
 
     let mut columns = Columns { entries, terms: 0, lens: 0 };
-    for (expected, entry) in (first.index..).zip(entries) {
+    for (expected, entry) in (first.index..=u64::MAX).zip(entries) {
         if entry.index != expected {
             return Err(WireError::NotContiguous { found: entry.index, expected });
         }
@@ -147,7 +147,7 @@ fn columns_of(entries: &[Entry]) -> Result<Option<Columns<'_>>, WireError> {
 /// Takes the next number of a column.
 #[inline(always)]
 fn next(column: &mut &[u8]) -> Result<u64, WireError> {
-    let Some((value, rest)) = varint(column) else {
+    let Some((value, rest)) = read_varint(column) else {
         return Err(WireError::Unknown { what: "number of columns", number: 0 });
     };
     *column = rest;

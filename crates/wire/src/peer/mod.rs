@@ -27,10 +27,7 @@ mod framer;
 pub use framer::Framer;
 
 mod hello;
-pub use hello::{Abilities, Hello};
-
-mod hello_extension;
-pub use hello_extension::HelloExtension;
+pub use hello::Hello;
 
 mod promise;
 pub use promise::{promise, set_promise};
@@ -105,9 +102,8 @@ pub enum WireError {
 }
 
 /// The stream that carries a message.
-#[doc(alias = "Channel")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Channel {
     /// One of the transport's two lanes.
     Lane(Lane),
     /// In front of a snapshot's content.
@@ -118,7 +114,7 @@ pub enum Way {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Route {
     /// The stream that carries them.
-    pub way: Way,
+    pub channel: Channel,
     /// Their name in metrics.
     pub label: &'static str,
     /// When a full queue drops them.
@@ -126,10 +122,10 @@ pub struct Route {
 }
 
 impl Route {
-    /// A route over `way`, with its name in metrics.
+    /// A route over `channel`, with its name in metrics.
     #[must_use]
-    pub const fn new(way: Way, label: &'static str, shed: Shed) -> Self {
-        Self { way, label, shed }
+    pub const fn new(channel: Channel, label: &'static str, shed: Shed) -> Self {
+        Self { channel, label, shed }
     }
 }
 
@@ -148,7 +144,7 @@ pub fn is_acknowledgement(message: &Message) -> bool {
 #[must_use]
 pub const fn route(kind: MessageType) -> Option<Route> {
     const fn lane(lane: Lane, label: &'static str, shed: Shed) -> Option<Route> {
-        Some(Route { way: Way::Lane(lane), label, shed })
+        Some(Route { channel: Channel::Lane(lane), label, shed })
     }
 
     match kind {
@@ -166,7 +162,7 @@ pub const fn route(kind: MessageType) -> Option<Route> {
         MessageType::MsgReadIndex => lane(Lane::Message, "read_index", Shed::Normal),
         MessageType::MsgReadIndexResp => lane(Lane::Message, "read_index_response", Shed::Normal),
         MessageType::MsgSnapshot => {
-            Some(Route { way: Way::Snapshot, label: "snapshot", shed: Shed::Last })
+            Some(Route { channel: Channel::Snapshot, label: "snapshot", shed: Shed::Last })
         }
         MessageType::MsgPropose
         | MessageType::MsgTransferLeader
@@ -217,7 +213,8 @@ pub fn encode(message: &Message) -> Result<Envelope, WireError> {
 /// As for [`encode`].
 pub fn into_envelope(message: Message) -> Result<Envelope, WireError> {
     let head = message::head(&message)?;
-    let Some(Route { way: Way::Lane(lane), label, shed }) = route(message.get_msg_type()) else {
+    let Some(Route { channel: Channel::Lane(lane), label, shed }) = route(message.get_msg_type())
+    else {
         return Err(WireError::WrongLane(message::name(message.get_msg_type())));
     };
     let head = limited(head)?;
@@ -302,7 +299,7 @@ pub fn decode(head: Bytes, payloads: Vec<Bytes>) -> Result<Inbound, WireError> {
         RAFT => {
             let message = message::join(&head, body, payloads)?;
             match route(message.get_msg_type()) {
-                Some(Route { way: Way::Lane(_), .. }) => Ok(Inbound::Raft(message)),
+                Some(Route { channel: Channel::Lane(_), .. }) => Ok(Inbound::Raft(message)),
                 _ => Err(WireError::WrongLane(message::name(message.get_msg_type()))),
             }
         }

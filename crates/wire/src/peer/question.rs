@@ -1,7 +1,4 @@
 //! Questions to the leader's owner, and the answers (O33).
-//!
-//! Members that do not name the ability in their hello ([`Abilities`](super::Abilities)) cannot read these frames, and
-//! get none.
 
 use bytes::Bytes;
 
@@ -23,17 +20,16 @@ pub struct QuestionFrame {
 #[non_exhaustive]
 pub struct QuestionId {
     /// The start nonce: a random number for each start of the asking node.
-    #[doc(alias = "start_nonce")]
-    pub life: u64,
+    pub start_nonce: u64,
     /// The number of the question since that start.
     pub sequence: u64,
 }
 
 impl QuestionId {
-    /// The id of question number `sequence` since the node's start, which `life` identifies.
+    /// The id of question number `sequence` since the node's start, which `start_nonce` identifies.
     #[must_use]
-    pub const fn new(life: u64, sequence: u64) -> Self {
-        Self { life, sequence }
+    pub const fn new(start_nonce: u64, sequence: u64) -> Self {
+        Self { start_nonce, sequence }
     }
 }
 
@@ -64,7 +60,7 @@ pub enum Unanswered {
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct QuestionHead {
     #[prost(fixed64, tag = "1")]
-    life: u64,
+    start_nonce: u64,
     #[prost(uint64, tag = "2")]
     sequence: u64,
     #[prost(uint32, tag = "3")]
@@ -74,7 +70,7 @@ pub(super) struct QuestionHead {
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct AnswerHead {
     #[prost(fixed64, tag = "1")]
-    life: u64,
+    start_nonce: u64,
     #[prost(uint64, tag = "2")]
     sequence: u64,
     #[prost(uint32, tag = "3")]
@@ -105,14 +101,14 @@ impl QuestionFrame {
     }
 
     pub(super) fn split(&self) -> (QuestionHead, Vec<Bytes>) {
-        let QuestionId { life, sequence } = self.id;
-        let head = QuestionHead { life, sequence, len: length(&self.data) };
+        let QuestionId { start_nonce, sequence } = self.id;
+        let head = QuestionHead { start_nonce, sequence, len: length(&self.data) };
         (head, vec![self.data.clone()])
     }
 
     pub(super) fn join(head: &QuestionHead, payloads: Vec<Bytes>) -> Result<Self, WireError> {
-        let QuestionHead { life, sequence, len } = *head;
-        Ok(Self { id: QuestionId { life, sequence }, data: payload(payloads, len)? })
+        let QuestionHead { start_nonce, sequence, len } = *head;
+        Ok(Self { id: QuestionId { start_nonce, sequence }, data: payload(payloads, len)? })
     }
 }
 
@@ -124,7 +120,7 @@ impl AnswerFrame {
     }
 
     pub(super) fn split(&self) -> (AnswerHead, Vec<Bytes>) {
-        let QuestionId { life, sequence } = self.id;
+        let QuestionId { start_nonce, sequence } = self.id;
         let (unanswered, data) = match &self.answer {
             Ok(data) => (0, Some(data.clone())),
             Err(Unanswered::NotLeader) => (1, None),
@@ -133,11 +129,11 @@ impl AnswerFrame {
             Err(Unanswered::TooLarge) => (4, None),
         };
         let len = data.as_ref().map_or(0, length);
-        (AnswerHead { life, sequence, len, unanswered }, data.into_iter().collect())
+        (AnswerHead { start_nonce, sequence, len, unanswered }, data.into_iter().collect())
     }
 
     pub(super) fn join(head: &AnswerHead, payloads: Vec<Bytes>) -> Result<Self, WireError> {
-        let AnswerHead { life, sequence, len, unanswered } = *head;
+        let AnswerHead { start_nonce, sequence, len, unanswered } = *head;
         let data = payload(payloads, len)?;
         let answer = match unanswered {
             0 => Ok(data),
@@ -150,6 +146,6 @@ impl AnswerFrame {
                 return Err(WireError::Unknown { what: "reason for no answer", number });
             }
         };
-        Ok(Self { id: QuestionId { life, sequence }, answer })
+        Ok(Self { id: QuestionId { start_nonce, sequence }, answer })
     }
 }

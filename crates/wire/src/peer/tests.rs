@@ -163,6 +163,7 @@ proptest! {
             ForwardRefusal::Stopping,
             ForwardRefusal::NotMember,
         ].map(|reason| ForwardReply::Refused { id, term, reason }));
+
         for reply in replies {
             let Envelope { head, payloads, .. } = encode_forward_reply(7, &reply).expect("small");
             prop_assert_eq!(reply.id(), id);
@@ -246,15 +247,17 @@ fn each_type_takes_its_lane_or_stays() {
         let route = route(kind).expect("it travels");
         let append = kind == MessageType::MsgAppend;
         let lane = if append { Lane::Append } else { Lane::Message };
-        assert_eq!(route.way, Way::Lane(lane), "{kind:?}");
+        assert_eq!(route.channel, Channel::Lane(lane), "{kind:?}");
     }
-    assert_eq!(route(MessageType::MsgSnapshot).map(|route| route.way), Some(Way::Snapshot));
+    assert_eq!(route(MessageType::MsgSnapshot).map(|route| route.channel), Some(Channel::Snapshot));
+
     for kind in LOCAL_TYPES {
         let mut message = Message::default();
         message.set_msg_type(kind);
         assert!(matches!(encode(&message), Err(WireError::NotForTheWire(_))), "{kind:?}");
         assert!(encode_snapshot(&message, 0).is_err(), "{kind:?}");
     }
+
     let mut snapshot = Message::default();
     snapshot.set_msg_type(MessageType::MsgSnapshot);
     assert_eq!(encode(&snapshot).err(), Some(WireError::WrongLane("MsgSnapshot")));
@@ -276,6 +279,7 @@ fn unknown_numbers_are_errors() {
         let expected = unknown("type of message", u64::from(number));
         assert_eq!(decode(frame(&[8, number]), vec![]), expected, "local or unknown");
     }
+
     let kind_of_entry = frame(&[8, 3, 0x3a, 10, 8, 1, 0x12, 1, 3, 0x1a, 1, 1, 0x22, 0]);
     let kind_of_entry = {
         // One entry of kind 3, of term 1, without data.
@@ -287,6 +291,7 @@ fn unknown_numbers_are_errors() {
         (bytes[MESSAGE_LEN_AT], bytes[ENTRIES_LEN_AT]) = (15, 11);
         Bytes::from(bytes)
     };
+
     assert_eq!(decode(kind_of_entry, vec![]), unknown("kind of entry", 3));
     assert_eq!(decode(Bytes::new(), vec![]), unknown("kind of frame", 0));
     let unknown_field = Bytes::from_static(&[0x32, 0]);
@@ -363,9 +368,9 @@ fn data_is_not_copied() {
 
 #[test]
 fn a_hello_that_is_too_long_leaves_its_urls_out() {
-    let long = Hello { birth: 1, peer_urls: vec!["u".repeat(5000)], ..Hello::default() };
+    let long = Hello { directory_id: 1, peer_urls: vec!["u".repeat(5000)], ..Hello::default() };
     let decoded = Hello::decode(long.encode()).expect("short enough");
-    assert_eq!((decoded.birth, decoded.peer_urls.len()), (1, 0));
+    assert_eq!((decoded.directory_id, decoded.peer_urls.len()), (1, 0));
     assert_eq!(Hello::decode(Bytes::new()), Ok(Hello::default()));
     assert!(Hello::decode(Bytes::from(vec![0; 5000])).is_err());
 }

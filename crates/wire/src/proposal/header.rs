@@ -83,6 +83,8 @@ pub enum ComparisonStep {
         index: u64,
         /// The hash of the member's state at that entry.
         fingerprint: u64,
+        /// A service's second hash, which ignores the order of sequences. Earlier releases skip it.
+        unordered: Option<u64>,
     },
 }
 
@@ -98,8 +100,9 @@ pub enum AttributeUpdate {
         name: String,
         /// The member's URLs for clients.
         client_urls: Vec<String>,
-        /// The id of its data directory (see `Recovered::birth`), by which a wiped member is recognised. 0 if unknown.
-        birth: u64,
+        /// The id of its data directory (see `Recovered::directory_id`), by which a wiped member is recognised. 0 if
+        /// unknown.
+        directory_id: u64,
     },
     /// A member has new peer URLs.
     PeerUrls {
@@ -124,6 +127,8 @@ struct Step {
     index: u64,
     #[prost(fixed64, tag = "2")]
     fingerprint: u64,
+    #[prost(fixed64, optional, tag = "3")]
+    unordered: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -159,7 +164,7 @@ struct Publish {
     #[prost(string, repeated, tag = "3")]
     client_urls: Vec<String>,
     #[prost(fixed64, tag = "4")]
-    birth: u64,
+    directory_id: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -186,7 +191,9 @@ impl Payload {
             Self::Comparison { id, step } => {
                 let step = match *step {
                     ComparisonStep::Begin => Step::default(),
-                    ComparisonStep::Answer { index, fingerprint } => Step { index, fingerprint },
+                    ComparisonStep::Answer { index, fingerprint, unordered } => {
+                        Step { index, fingerprint, unordered }
+                    }
                 };
                 framed(COMPARISON, *id, &step.encode_to_vec())
             }
@@ -239,9 +246,9 @@ impl Payload {
         }
 
         if kind == COMPARISON {
-            let Step { index, fingerprint } =
+            let Step { index, fingerprint, unordered } =
                 Step::decode(data).map_err(|error| HeaderError::Comparison(error.to_string()))?;
-            let answer = ComparisonStep::Answer { index, fingerprint };
+            let answer = ComparisonStep::Answer { index, fingerprint, unordered };
             let step = if index == 0 { ComparisonStep::Begin } else { answer };
             return Ok(Self::Comparison { id, step });
         }
@@ -274,7 +281,7 @@ impl Payload {
 
 impl AttributeUpdate {
     /// Applies this update to the cluster. Data directory ids are not part of it, but kept beside it: see
-    /// [`SnapshotHead::births`](crate::SnapshotHead::births).
+    /// [`SnapshotHead::directory_ids`](crate::SnapshotHead::directory_ids).
     ///
     /// # Errors
     /// Why the cluster refuses it, which is the same on every member.
@@ -319,8 +326,8 @@ fn take_header(data: &mut Bytes) -> Result<ProposalId, HeaderError> {
     if origin == 0 {
         return Err(HeaderError::NoOrigin);
     }
-    let Some((incarnation, rest)) = varint(rest) else { return Err(HeaderError::Malformed) };
-    let Some((sequence, rest)) = varint(rest) else { return Err(HeaderError::Malformed) };
+    let Some((incarnation, rest)) = read_varint(rest) else { return Err(HeaderError::Malformed) };
+    let Some((sequence, rest)) = read_varint(rest) else { return Err(HeaderError::Malformed) };
     data.advance(data.len() - rest.len());
     Ok(ProposalId { origin, incarnation, sequence })
 }
@@ -370,7 +377,7 @@ pub(crate) fn put_varint(bytes: &mut Vec<u8>, mut value: u64) {
 
 /// Accepts only the shortest form, so that each id has one encoding. prost's function accepts any, and is not inlined.
 #[inline(always)]
-pub(crate) fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
+pub(crate) fn read_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0;
     for place in 0..10 {
         let byte = *bytes.get(place)?;
@@ -387,8 +394,8 @@ pub(crate) fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
 impl From<&AttributeUpdate> for Attributes {
     fn from(update: &AttributeUpdate) -> Self {
         let update = match update.clone() {
-            AttributeUpdate::Publish { member, name, client_urls, birth } => {
-                Update::Publish(Publish { member, name, client_urls, birth })
+            AttributeUpdate::Publish { member, name, client_urls, directory_id } => {
+                Update::Publish(Publish { member, name, client_urls, directory_id })
             }
             AttributeUpdate::Profile { member, profile } => {
                 Update::Profile(MemberProfile { member, profile })
@@ -406,8 +413,8 @@ impl TryFrom<Attributes> for AttributeUpdate {
 
     fn try_from(attributes: Attributes) -> Result<Self, HeaderError> {
         match attributes.update {
-            Some(Update::Publish(Publish { member, name, client_urls, birth })) => {
-                Ok(Self::Publish { member, name, client_urls, birth })
+            Some(Update::Publish(Publish { member, name, client_urls, directory_id })) => {
+                Ok(Self::Publish { member, name, client_urls, directory_id })
             }
             Some(Update::Profile(MemberProfile { member, profile })) => {
                 Ok(Self::Profile { member, profile })

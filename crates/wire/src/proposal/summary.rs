@@ -8,7 +8,6 @@
 
 use std::ops::RangeInclusive;
 
-use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::Entry;
 
@@ -18,7 +17,7 @@ use super::header::is_levels;
 const MAX_TERMS: usize = 64;
 
 /// The term of the entries that each founder writes by itself, and whose bytes may differ.
-const FOUNDING_TERM: u64 = 1;
+const BOOTSTRAP_TERM: u64 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 struct TermStart {
@@ -52,15 +51,9 @@ pub struct LogSummary {
     /// In a hello: a number that changes with each start, and whenever summarized entries are replaced.
     #[prost(fixed64, tag = "3")]
     pub id: u64,
-    /// The term of the entry before the first of `starts`; 0 if that is unknown, or is the founding term.
+    /// The term of the entry before the first of `starts`; 0 if that is unknown, or is the bootstrap term.
     #[prost(uint64, tag = "4")]
     earlier_term: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct HelloField {
-    #[prost(message, optional, tag = "23")]
-    summary: Option<LogSummary>,
 }
 
 impl LogSummary {
@@ -76,10 +69,10 @@ impl LogSummary {
     fn record_starts(&mut self, mut previous_term: u64, entries: &[Entry]) {
         for entry in entries {
             let Entry { index, term, .. } = *entry;
-            if term > previous_term.max(FOUNDING_TERM) {
+            if term > previous_term.max(BOOTSTRAP_TERM) {
                 if self.starts.is_empty() {
                     self.earlier_term =
-                        if previous_term > FOUNDING_TERM { previous_term } else { 0 };
+                        if previous_term > BOOTSTRAP_TERM { previous_term } else { 0 };
                 } else if self.starts.len() >= MAX_TERMS {
                     self.earlier_term = self.starts.remove(0).term;
                 }
@@ -171,18 +164,6 @@ impl LogSummary {
                 own.index <= self.commit && theirs.index <= other.commit
             }
         })
-    }
-
-    /// Appends the summary to an encoded hello.
-    #[must_use]
-    pub fn add_to(&self, hello: &[u8]) -> Bytes {
-        [hello, &HelloField { summary: Some(self.clone()) }.encode_to_vec()].concat().into()
-    }
-
-    /// The summary in a peer's hello, if it has one that can be read.
-    #[must_use]
-    pub fn of(hello: &[u8]) -> Option<Self> {
-        HelloField::decode(hello).ok()?.summary.filter(Self::is_well_formed)
     }
 
     pub(crate) fn is_well_formed(&self) -> bool {
@@ -301,8 +282,9 @@ mod tests {
         let own = LogSummary { id: 7, ..summary("2 2a", 0, 2) };
         let bytes = b"\xba\x01\x1a\x0a\x0d\x08\x02\x10\x01\x1a\x07\x08\x02\x15\x43\xbe\xb7\xe8\
             \x10\x02\x19\x07\0\0\0\0\0\0\0";
-        assert_eq!(own.add_to(&[]), bytes[..]);
-        assert_eq!(LogSummary::of(bytes).as_ref(), Some(&own));
+        let hello = crate::Hello { summary: Some(own.clone()), ..Default::default() };
+        assert_eq!(hello.encode(), bytes[..]);
+        assert_eq!(crate::Hello::decode(bytes[..].into()), Ok(hello));
 
         let terms: Vec<_> = (2..200).map(|term| format!("{term} {term}a")).collect();
         let long = summary(&terms.join(" "), 0, 396);

@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 use oarlock_membership::ProposalId;
 
-use super::summary::LogSummary;
-
 /// Whether a proposal that was committed takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -38,18 +36,9 @@ pub enum Verdict {
 /// assert_eq!(window.accept(ProposalId { sequence: 6, ..id }), Verdict::First, "order does not matter");
 /// ```
 #[doc(alias = "deduplication")]
-#[derive(Clone, Debug, Default, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Window {
     origins: BTreeMap<u64, Origin>,
-    /// Only in the head of a snapshot, whose released type has no other place for a private field.
-    pub(crate) summary: Option<Box<LogSummary>>,
-}
-
-/// The summary is no part of a window's value, nor of its encoding.
-impl PartialEq for Window {
-    fn eq(&self, other: &Self) -> bool {
-        self.origins == other.origins
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,7 +94,7 @@ impl Window {
     /// A window without applied proposals.
     #[must_use]
     pub const fn new() -> Self {
-        Self { origins: BTreeMap::new(), summary: None }
+        Self { origins: BTreeMap::new() }
     }
 
     /// Decides whether a committed proposal takes effect, and remembers it. Call it once for each, in the order of the
@@ -250,7 +239,7 @@ impl TryFrom<WindowRecord> for Window {
             previous = Some(record.origin);
             origins.insert(record.origin, record.try_into()?);
         }
-        Ok(Self { origins, summary: None })
+        Ok(Self { origins })
     }
 }
 

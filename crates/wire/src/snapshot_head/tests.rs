@@ -16,9 +16,9 @@ pub(crate) fn head(index: u64, term: u64) -> SnapshotHead {
         window.accept(ProposalId { origin: 1, incarnation: 1, sequence });
     }
     let voters: Vec<u64> = cluster.voters().map(|member| member.id).collect();
-    let births = voters.iter().map(|&id| (id, id ^ 7)).collect();
+    let directory_ids = voters.iter().map(|&id| (id, id ^ 7)).collect();
     let conf_state = (voters, vec![]).into();
-    SnapshotHead { mark: SnapshotMark { index, term, conf_state }, cluster, window, births }
+    SnapshotHead::new(SnapshotMark { index, term, conf_state }, cluster, window, directory_ids)
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn faults_are_told_apart() {
 #[test]
 fn the_largest_head_is_checked_when_it_is_written() {
     let mut large = head(7, 2);
-    large.births = (0..100_000).map(|id| (id, id)).collect();
+    large.directory_ids = (0..100_000).map(|id| (id, id)).collect();
     let error = large.write_to(&mut Vec::new()).expect_err("more than a message carries");
     assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
 }

@@ -13,7 +13,7 @@ use crate::machines::Ranges;
 use crate::protocol::{Connection, OK, RETRY, UNKNOWN};
 
 /// No new round of the hosts begins after this time.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy)]
@@ -73,7 +73,7 @@ impl Router {
         key: &str,
         action: Action<'_>,
     ) -> Result<String, Failure> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut pause = Duration::from_millis(1);
         loop {
             let mut answer = serve_here(host, key, action)?;

@@ -27,6 +27,10 @@ impl StateMachine for Journal {
         self.0 = io::read_to_string(content)?;
         Ok(())
     }
+
+    fn applied_index(&self) -> u64 {
+        0 // the state is in memory, so each start builds it anew
+    }
 }
 
 impl SnapshotView for Journal {

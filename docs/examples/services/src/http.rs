@@ -16,6 +16,9 @@ const MAX_KEY_BYTES: usize = 128;
 /// A lock's name is in the path, and is kept with the answer.
 const MAX_PATH_BYTES: usize = 256;
 
+/// Lets this member's waiters try one at a time. Otherwise each would write to the log for every job.
+static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 pub type Reply = Result<Json<Value>, Failure>;
 
 /// The body of a request for a claim or a lock.
@@ -94,21 +97,26 @@ impl<C: Clone, S: Service<Command = Request<C>, Output = Answer>> Caller<S> {
         is_available: impl Fn(&S) -> bool + Clone + Send + 'static,
     ) -> Reply {
         let deadline = Instant::now() + Duration::from_millis(wait_ms.into());
-        loop {
-            // Before any wait, because this request may itself have taken what was available, through another member.
-            let answer = self.attempt(command.clone()).await?;
-            let left = deadline.saturating_duration_since(Instant::now());
-            if answer != Err(Refusal::Unavailable) || left.is_zero() {
-                return Ok(Json(answer?));
-            }
 
-            let node = self.node.with_timeout(left);
-            let is_available = is_available.clone();
-            match node.wait_for(move |state| is_available(state).then_some(())).await {
-                Ok(()) | Err(Error::Wait(WaitError::TimedOut)) => {}
+        // Before any wait, because this request may itself have taken what was available, through another member.
+        let mut answer = self.attempt(command.clone()).await?;
+        while answer == Err(Refusal::Unavailable) && Instant::now() < deadline {
+            let node = self.node.with_timeout(deadline.saturating_duration_since(Instant::now()));
+            let condition = is_available.clone();
+            answer = match node.wait_for(move |state| condition(state).then_some(())).await {
+                Ok(()) => {
+                    let _turn = TURN.lock().await;
+                    if !self.node.read_stale(&is_available)? {
+                        continue; // an earlier waiter has taken it
+                    }
+                    self.attempt(command.clone()).await?
+                }
+                // A member without a majority also waits in vain, and this attempt tells it apart.
+                Err(Error::Wait(WaitError::TimedOut)) => self.attempt(command.clone()).await?,
                 Err(error) => return Err(error.into()),
-            }
+            };
         }
+        Ok(Json(answer?))
     }
 
     async fn attempt(&self, command: C) -> Result<Answer, Error> {

@@ -2,12 +2,17 @@
 
 use std::{error::Error, net::SocketAddr, path::PathBuf, process::ExitCode};
 
-use axum::{Router, extract::DefaultBodyLimit, routing::get};
+use axum::{
+    Router,
+    extract::{DefaultBodyLimit, State},
+    routing::get,
+};
 use clap::Parser;
 use oarlock_service::Node;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::Failure;
 use crate::expiry::{Leases, expire_while_leading};
 
 /// Bounds the memory of the kept answers, and keeps each below the 16 KiB that survive a change of the leader.
@@ -31,9 +36,13 @@ struct Args {
     /// Where to listen for clients, such as 127.0.0.1:7001.
     #[arg(long)]
     http: SocketAddr,
+    /// Holds the cluster at this version, so that its program can still come back.
+    #[arg(long)]
+    max_version: Option<u32>,
 }
 
-/// Serves `routes` and `/metrics` until SIGINT or SIGTERM, or until the member fails. It has threads of its own.
+/// Serves `routes`, `/ready` and `/metrics` until SIGINT or SIGTERM, or until the member fails. It has threads of its
+/// own.
 #[tokio::main(flavor = "current_thread")]
 pub async fn run<S: Leases>(routes: Router<Node<S>>) -> ExitCode {
     env_logger::init_from_env(env_logger::Env::new().default_filter_or("info,raft=warn"));
@@ -47,11 +56,18 @@ async fn serve<S: Leases>(args: Args, routes: Router<Node<S>>) -> Result<(), Box
     if let Some(address) = args.listen {
         setup = setup.listen(address);
     }
+    if let Some(version) = args.max_version {
+        setup = setup.max_version(version);
+    }
     let node = setup.start(&args.peers).await?;
 
     let metrics = node.handle().metrics();
     let routes = routes
         .route("/metrics", get(async move || metrics.to_string()))
+        .route(
+            "/ready",
+            get(async |State(node): State<Node<S>>| node.ready().await.map_err(Failure::from)),
+        )
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .with_state(node.clone());
     let listener = TcpListener::bind(args.http).await;

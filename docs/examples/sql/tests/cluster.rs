@@ -76,6 +76,7 @@ fn writes_count_once_while_leaders_are_killed() -> Result {
             std::iter::from_fn(|| (!is_done.load(Relaxed)).then(|| add_one(&mut client))).collect()
         })
     });
+
     for _ in 0..3 {
         let goal = counter(&cluster, 0)? + 100;
         wait_for("more writes", || Ok((counter(&cluster, 0)? >= goal).then_some(())))?;
@@ -84,6 +85,7 @@ fn writes_count_once_while_leaders_are_killed() -> Result {
         cluster.leader()?;
         cluster.start(leader, &flags)?;
     }
+
     is_done.store(true, Relaxed);
     let mut answers = Vec::new();
     for caller in callers {
@@ -117,7 +119,7 @@ fn a_new_member_gets_rows_and_sessions_by_one_copy_and_keeps_them() -> Result {
 }
 
 #[test]
-fn a_backup_founds_a_new_cluster_unless_it_is_damaged() -> Result {
+fn a_backup_bootstraps_a_new_cluster_unless_it_is_damaged() -> Result {
     let (dir, old) = with_counter(&[])?;
     let (backup, cut) = (dir.path().join("backup"), dir.path().join("cut"));
     add_one(&mut old.client([0]))?;
@@ -153,6 +155,7 @@ fn old_or_lost_data_is_refused_with_both_indexes_and_the_member_can_be_replaced(
     compact(&cluster)?;
     let head = cluster.client([2]).status()?["snapshot_index"].clone();
     cluster.kill(2);
+
     for content in [fs::read(old)?, Vec::new()] {
         drop(SqlMachine::open(&files)?); // closing removes SQLite's WAL
         fs::write(files.database(), content)?;
@@ -162,12 +165,14 @@ fn old_or_lost_data_is_refused_with_both_indexes_and_the_member_can_be_replaced(
         assert!(output.contains(&format!("ends at entry {applied},")), "{output}");
         assert!(output.contains(&format!("durable up to entry {head}:")), "{output}");
     }
+
     // A member whose database is lost is the wrong one to rescue.
     for member in 0..2 {
         cluster.kill(member);
     }
     cluster.start(2, &["--rescue", "true"])?;
     assert!(cluster.failure(2)?.contains("ends at entry 0,"));
+
     (0..2).try_for_each(|member| cluster.start(member, &[]))?;
     cluster.remove(2)?;
     cluster.join(2)?;

@@ -53,6 +53,7 @@ fn a_failed_entry_leaves_nothing_and_spares_its_batch() {
         "CREATE TABLE child (n REFERENCES t (n) DEFERRABLE INITIALLY DEFERRED)",
         "CREATE TRIGGER guard AFTER INSERT ON t WHEN new.n = 13 BEGIN SELECT RAISE(ROLLBACK, 'unlucky'); END",
     ]);
+
     for (bad, reason) in [
         ("nonsense", "syntax"),
         ("SELECT ?", "parameters"),
@@ -121,6 +122,7 @@ fn ordinary_sql_works() {
         "ALTER TABLE typed ADD COLUMN more TEXT",
         "DROP TABLE typed",
     ]);
+
     assert_eq!(
         member.query("SELECT *, 0.5, x'07', NULL FROM days").unwrap(),
         r#"[[1,"2024-02-29",0.5,[7],null]]"#

@@ -27,6 +27,7 @@ pub(super) fn apply(api: &Api) -> Outcome {
         let collection = match object.lines().find_map(|line| line.strip_prefix("kind: ")) {
             Some("Service") => "/api/v1/namespaces/deploy/services",
             Some("StatefulSet") => "/apis/apps/v1/namespaces/deploy/statefulsets",
+            Some("NetworkPolicy") => "/apis/networking.k8s.io/v1/namespaces/deploy/networkpolicies",
             Some("PodDisruptionBudget") => BUDGETS,
             kind => return Err(Failure::new(format!("add the kind {kind:?} to this test"))),
         };

@@ -9,6 +9,7 @@ use crate::http::HttpClient;
 use crate::server::{Accepts, PeerTls};
 use crate::wait::retry;
 use crate::{Client, Flags, Member, Outcome, eventually, free_port};
+use oarlock_transport::query_members;
 use oarlock_transport::tls::{Authority, Request};
 use std::collections::BTreeSet;
 use std::fs;
@@ -191,6 +192,17 @@ impl Machine {
             token: format!("{}{typo}", self.token),
             ..self.member.flags.clone()
         }
+    }
+
+    /// The peer URLs of each member that this one lists. Until it has met a leader, it tells them only to peers (U10).
+    pub(super) fn listed_urls(&self) -> Option<Vec<Vec<String>>> {
+        if let Ok(members) = self.client.members_serializable() {
+            return Some(members.into_iter().map(|member| member.peer_urls).collect());
+        }
+
+        let answer = query_members(&[self.member.flags.peer_url()], CALL_BOUND).ok()?;
+        let cluster = oarlock_core::membership::Cluster::decode(&answer).ok()?;
+        Some(cluster.members().map(|member| member.peer_urls.clone()).collect())
     }
 
     /// Starts the process, and waits until it listens or has ended.

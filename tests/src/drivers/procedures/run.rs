@@ -219,7 +219,7 @@ impl<'a> Run<'a> {
                 waited = Duration::ZERO;
             }
             awaited.retain(|&at| self.machines[at].is_running() && !self.given_up.contains(&at));
-            if awaited.iter().all(|&at| waited >= self.patience(at, bound)) {
+            if awaited.iter().all(|&at| waited >= self.timeout(at, bound)) {
                 self.given_up.extend(awaited);
                 return Ok(());
             }
@@ -229,7 +229,7 @@ impl<'a> Run<'a> {
     }
 
     /// How long the operator waits for a member: until `bound` if it seems to have a majority.
-    fn patience(&mut self, at: usize, bound: Duration) -> Duration {
+    fn timeout(&mut self, at: usize, bound: Duration) -> Duration {
         let running = self.running();
         let Machine { directory, list, in_effect, .. } = &self.machines[at];
         let members = if directory.view.is_some() { directory.listed() } else { list.clone() };

@@ -21,7 +21,7 @@ impl Case {
     /// The words by which the manual names the case.
     pub(super) fn phrase(self) -> &'static str {
         match self {
-            Self::NoSurvivorInReach => "reaches no member of the earlier cluster",
+            Self::NoSurvivorInReach => "reach no member of the earlier cluster",
             Self::NoFoundingDelay => "whose founding delay is 0",
             Self::OldCopy => "An old copy of a directory is accepted",
             Self::CopyOfSoleVoter => "when its member was the only voter",

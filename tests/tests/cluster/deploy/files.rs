@@ -122,6 +122,16 @@ pub(super) fn stateful_set() -> Vec<Container> {
     assert_eq!(budget["selector"]["matchLabels"], *labels);
     assert_eq!(budget["maxUnavailable"], "1");
 
+    let policy = &of_kind("NetworkPolicy").next().expect("a network policy")["spec"];
+    assert_eq!(policy["podSelector"]["matchLabels"], *labels);
+    let [peers, clients, metrics] = [0, 1, 2].map(|rule| &policy["ingress"][rule]);
+    assert_eq!(
+        [peers, clients, metrics].map(|rule| number(&rule["ports"][0]["port"])),
+        [2380, 2379, 2381]
+    );
+    assert_eq!(peers["from"], serde_json::json!([{"podSelector": {"matchLabels": labels}}]));
+    assert_eq!(clients["from"][0], serde_json::json!({"podSelector": {}}));
+
     let (member, helper) = (&spec["template"]["spec"], &documents(VOLUME_POD)[0]["spec"]);
     let pause = number(&member["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"]);
     assert!(pause >= 30, "a pod stops while DNS caches have the old address of the one before");

@@ -31,6 +31,9 @@ impl StateMachine for Register {
         self.0 = io::read_to_string(content)?.parse()?;
         Ok(())
     }
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 impl SnapshotView for Register {
@@ -81,7 +84,7 @@ impl Deployment for Hosts {
         self.root.join(site.to_string())
     }
 
-    fn found(&mut self, site: usize, founders: usize) -> Outcome {
+    fn bootstrap(&mut self, site: usize, founders: usize) -> Outcome {
         let created =
             self.start(site).and_then(|host| host.create(GROUP, 1..=founders as u32).map(|_| host));
         self.hosts[site] = created.inspect_err(|refusal| eprintln!("site {site}: {refusal}")).ok();

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use oarlock_raftnode::bootstrap::ask_members;
+use oarlock_raftnode::bootstrap::ask_members_with;
+use oarlock_raftnode::transport::TcpOptions;
 use oarlock_tests::{Outcome, eventually, scenario};
 
 use crate::util::files;
@@ -22,7 +23,7 @@ trait Deployment: Sized {
     fn new(root: &Path) -> Outcome<Self>;
     fn dir(&self, site: usize) -> PathBuf;
     /// Makes the call that bootstraps a cluster of the first `founders` sites, or restarts. It may be refused.
-    fn found(&mut self, site: usize, founders: usize) -> Outcome;
+    fn bootstrap(&mut self, site: usize, founders: usize) -> Outcome;
     /// Starts a member that was added, or restarts it.
     fn join(&mut self, site: usize) -> Outcome;
     /// Adds a site through the first one, and starts it.
@@ -79,7 +80,7 @@ trait Deployment: Sized {
 
     /// Runs three members that hold 1, of which `founders` have bootstrapped the cluster.
     fn three(&mut self, founders: usize) -> Outcome {
-        (0..founders).try_for_each(|site| self.found(site, founders))?;
+        (0..founders).try_for_each(|site| self.bootstrap(site, founders))?;
         self.must_write(0, 1)?;
         for site in founders..3 {
             self.grow(site)?;
@@ -103,17 +104,19 @@ fn copy_files(from: &Path, to: &Path) -> Outcome {
 
 /// [`Deployment::knows_all`], for a member that answers at this peer URL.
 fn reports_all(url: String) -> bool {
-    ask_members(&[vec![url]], CALL_TIMEOUT).pop().flatten().is_some_and(|known| {
-        known.history().is_some()
-            && known.voters().filter(|it| known.birth(it.id).is_some()).count() == 3
-    })
+    ask_members_with(&TcpOptions::new(), &[vec![url]], CALL_TIMEOUT).pop().flatten().is_some_and(
+        |known| {
+            known.history().is_some()
+                && known.voters().filter(|it| known.directory_id(it.id).is_some()).count() == 3
+        },
+    )
 }
 
 fn wiped_founder(sites: &mut impl Deployment, founders: usize) -> Outcome {
     sites.three(founders)?;
     sites.wipe(0)?;
     sites.must_write(1, 2)?;
-    sites.found(0, founders)?;
+    sites.bootstrap(0, founders)?;
     sites.must_stay_out(0)?;
     sites.must_hold(&[1, 2], 2)
 }
@@ -132,12 +135,12 @@ fn a_wiped_founder_starts_before_its_cluster(sites: &mut impl Deployment) -> Out
         sites.stop(site);
     }
     sites.wipe(0)?;
-    sites.found(0, 1)?;
+    sites.bootstrap(0, 1)?;
     sites.must_write(0, 2)?; // nothing tells it that it has run before
     (1..3).try_for_each(|site| sites.join(site))?;
     eventually("the end of the duplicate", BOUND, || sites.is_out(0).then_some(()))?;
     sites.stop(0);
-    sites.found(0, 1)?;
+    sites.bootstrap(0, 1)?;
     sites.must_stay_out(0)?;
     sites.must_hold(&[1, 2], 1)
 }
@@ -145,7 +148,7 @@ fn a_wiped_founder_starts_before_its_cluster(sites: &mut impl Deployment) -> Out
 fn a_majority_is_wiped_beside_a_survivor(sites: &mut impl Deployment) -> Outcome {
     sites.three(3)?;
     (0..2).try_for_each(|site| sites.wipe(site))?;
-    (0..2).try_for_each(|site| sites.found(site, 3))?;
+    (0..2).try_for_each(|site| sites.bootstrap(site, 3))?;
     (0..2).try_for_each(|site| sites.must_stay_out(site))?;
     assert!(!sites.is_out(2), "the only copy gives way");
     Ok(())
@@ -155,18 +158,18 @@ fn a_reset_overlooks_one_disk(sites: &mut impl Deployment) -> Outcome {
     sites.three(3)?;
     sites.stop(2);
     (0..2).try_for_each(|site| sites.wipe(site))?;
-    (0..2).try_for_each(|site| sites.found(site, 3))?;
+    (0..2).try_for_each(|site| sites.bootstrap(site, 3))?;
     sites.must_write(0, 2)?;
     sites.must_hold(&[0, 1], 2)?;
-    sites.found(2, 3)?;
+    sites.bootstrap(2, 3)?;
     sites.must_stay_out(2)?;
     sites.must_hold(&[0, 1], 2)
 }
 
 fn the_list_of_founders_grows(sites: &mut impl Deployment) -> Outcome {
-    sites.found(0, 1)?;
+    sites.bootstrap(0, 1)?;
     sites.must_write(0, 1)?;
-    (1..3).try_for_each(|site| sites.found(site, 3))?;
+    (1..3).try_for_each(|site| sites.bootstrap(site, 3))?;
     (1..3).try_for_each(|site| sites.must_stay_out(site))?;
     sites.must_hold(&[0], 1)
 }
@@ -183,11 +186,11 @@ fn a_member_gets_the_disk_of_another(sites: &mut impl Deployment) -> Outcome {
         sites.stop(site);
     }
     swap()?;
-    sites.found(0, 3)?;
+    sites.bootstrap(0, 3)?;
     eventually("the refusal", BOUND, || sites.is_out(0).then_some(()))?;
     sites.stop(0);
     swap()?;
-    (0..2).try_for_each(|site| sites.found(site, 3))?;
+    (0..2).try_for_each(|site| sites.bootstrap(site, 3))?;
     sites.must_hold(&[0, 1, 2], 1)
 }
 
@@ -195,12 +198,12 @@ fn a_member_gets_an_old_copy_of_its_disk(sites: &mut impl Deployment) -> Outcome
     sites.three(3)?;
     sites.stop(0);
     let copy = sites.copy(0)?;
-    sites.found(0, 3)?;
+    sites.bootstrap(0, 3)?;
     sites.must_write(0, 2)?;
     sites.must_hold(&[0, 1, 2], 2)?;
     sites.wipe(0)?;
     fs::rename(copy, sites.dir(0))?;
-    sites.found(0, 3)?;
+    sites.bootstrap(0, 3)?;
     // Only a leader remembers what a member has acknowledged (M1). Under another one, the copy catches up.
     eventually("a refusal, or the present state", BOUND, || {
         let read = sites.read(0).inspect(|value| assert_eq!(*value, 2, "a stale read"));
@@ -210,7 +213,7 @@ fn a_member_gets_an_old_copy_of_its_disk(sites: &mut impl Deployment) -> Outcome
 }
 
 fn a_member_gets_a_copy_of_its_first_boot(sites: &mut impl Deployment) -> Outcome {
-    sites.found(0, 3)?;
+    sites.bootstrap(0, 3)?;
     eventually("the bootstrap", BOUND, || sites.runs(0).then_some(()))?;
     sites.stop(0);
     let copy = sites.copy(0)?;
@@ -225,12 +228,12 @@ fn check_copy_stays_out(sites: &mut impl Deployment, copy: &Path) -> Outcome {
         // One of the others becomes the leader, and remembers that site 0 has the value.
         sites.stop(0);
         sites.must_write(1, value)?;
-        sites.found(0, 3)?;
+        sites.bootstrap(0, 3)?;
         sites.must_hold(&[0], value)?;
 
         sites.wipe(0)?;
         copy_files(copy, &sites.dir(0))?;
-        sites.found(0, 3)?;
+        sites.bootstrap(0, 3)?;
         eventually("a refusal, or a read", BOUND, || {
             (sites.is_out(0) || sites.read(0).is_some()).then_some(())
         })?;
@@ -241,7 +244,7 @@ fn check_copy_stays_out(sites: &mut impl Deployment, copy: &Path) -> Outcome {
         for site in 0..3 {
             sites.stop(site);
         }
-        sites.found(0, 3)?;
+        sites.bootstrap(0, 3)?;
         return eventually("a refusal without peers (M19)", BOUND, || {
             sites.is_out(0).then_some(())
         });

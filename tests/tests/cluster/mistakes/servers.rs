@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use oarlock_raftnode::bootstrap::ask_members;
+use oarlock_raftnode::bootstrap::ask_members_with;
+use oarlock_raftnode::transport::TcpOptions;
 use oarlock_tests::{Cluster, Member, Outcome, server_binary};
 
 use super::{BOUND, CALL_TIMEOUT, Deployment, reports_all};
@@ -24,17 +25,16 @@ impl Servers {
 
 impl Deployment for Servers {
     fn new(root: &Path) -> Outcome<Self> {
-        Ok(Self(
-            Cluster::prepare(root, 3, &["--strict-reconfig-check=false"], &server_binary()?)?
-                .members,
-        ))
+        // With the second flag, founders go ahead as those of the services and the hosts here do.
+        let flags = ["--strict-reconfig-check=false", "--bootstrap-with-majority"];
+        Ok(Self(Cluster::prepare(root, 3, &flags, &server_binary()?)?.members))
     }
 
     fn dir(&self, site: usize) -> PathBuf {
         self.0[site].flags.data_dir.clone()
     }
 
-    fn found(&mut self, site: usize, founders: usize) -> Outcome {
+    fn bootstrap(&mut self, site: usize, founders: usize) -> Outcome {
         self.spawn(site, founders, "new")
     }
 
@@ -79,7 +79,10 @@ impl Deployment for Servers {
     }
 
     fn runs(&self, site: usize) -> bool {
-        ask_members(&[vec![self.0[site].flags.peer_url()]], CALL_TIMEOUT).pop().flatten().is_some()
+        ask_members_with(&TcpOptions::new(), &[vec![self.0[site].flags.peer_url()]], CALL_TIMEOUT)
+            .pop()
+            .flatten()
+            .is_some()
     }
 
     fn knows_all(&self, site: usize) -> bool {

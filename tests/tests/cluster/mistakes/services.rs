@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use oarlock_raftnode::bootstrap::ask_members;
+use oarlock_raftnode::bootstrap::ask_members_with;
 use oarlock_raftnode::membership::Levels;
+use oarlock_raftnode::transport::TcpOptions;
 use oarlock_service::{Node, Service};
 use oarlock_tests::{Outcome, eventually, free_port};
 use serde::{Deserialize, Serialize};
@@ -41,7 +42,7 @@ impl Deployment for Services {
         self.root.join(site.to_string())
     }
 
-    fn found(&mut self, site: usize, founders: usize) -> Outcome {
+    fn bootstrap(&mut self, site: usize, founders: usize) -> Outcome {
         let setup = Node::at(self.dir(site), &self.urls[site])
             .config(|config| config.max_levels(self.max_levels))
             .raftnode(|node| node.join_timeout(CALL_TIMEOUT));
@@ -100,7 +101,7 @@ impl Deployment for Services {
 fn a_copy_from_just_after_a_restore_stays_out() {
     run("restored-service-copy", |sites: &mut Services| {
         let backup = sites.root.join("backup");
-        sites.found(0, 1)?;
+        sites.bootstrap(0, 1)?;
         sites.must_write(0, 1)?;
         sites.nodes[0].as_ref().expect("it runs").with_timeout(BOUND).backup(&backup).wait()?;
         sites.wipe(0)?;
@@ -121,16 +122,18 @@ fn a_copy_from_just_after_a_restore_stays_out() {
 fn a_copy_below_library_level_5_stays_out() {
     run("capped-service-copy", |sites: &mut Services| {
         sites.max_levels = Levels::new(4, 1);
-        (0..3).try_for_each(|site| sites.found(site, 3))?;
+        (0..3).try_for_each(|site| sites.bootstrap(site, 3))?;
         sites.must_write(0, 1)?;
         sites.must_hold(&[0, 1, 2], 1)?;
         sites.stop(0);
         let copy = sites.copy(0)?;
 
-        sites.found(0, 3)?;
+        sites.bootstrap(0, 3)?;
         eventually("the id of its directory", BOUND, || {
             let own = sites.nodes[0].as_ref()?.handle().id();
-            ask_members(&[vec![sites.urls[1].clone()]], CALL_TIMEOUT).pop()??.birth(own)
+            ask_members_with(&TcpOptions::new(), &[vec![sites.urls[1].clone()]], CALL_TIMEOUT)
+                .pop()??
+                .directory_id(own)
         })?;
         check_copy_stays_out(sites, &copy)
     });

@@ -444,10 +444,12 @@ fn each_hostile_message_is_refused() {
             continue; // it depends on what is durable; see below
         }
         let node = to.node();
+
         // The transport reports the peer of the connection. Some messages name another sender.
         let peer = if [0, 1].contains(&message.from) { 2 } else { message.from };
         let verdict = node.validate(peer, &message);
         assert!(verdict.is_err(), "{name}: {message:?}");
+
         let untimely = [
             "a removed",
             "beyond the log",
@@ -458,6 +460,7 @@ fn each_hostile_message_is_refused() {
         ];
         let lost = matches!(verdict, Err(Refused::LogLost { commit: 11, last: 10 }));
         assert_eq!(lost, name.starts_with("commit beyond"), "{name}: {verdict:?}");
+
         if !untimely.iter().any(|part| name.contains(part)) {
             assert!(verdict.is_err_and(|refused| refused.is_fault()), "{name}");
         }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use oarlock_logstore::SnapshotMark;
 use oarlock_membership::{Levels, ProposalId};
 use oarlock_wire::{
-    AttributeUpdate, ComparisonStep, LogSummary, Payload, SnapshotHead, Verdict, Window,
-    is_command, split_command,
+    AttributeUpdate, ComparisonStep, LogSummary, Payload, SnapshotHead, SnapshotHeadError, Verdict,
+    Window, is_command, split_command,
 };
 use raft::eraftpb::{Entry, EntryType};
 
@@ -282,7 +282,8 @@ impl Applier {
     ) -> Result<(SnapshotHead, C), NodeError> {
         if index <= self.applied.0 {
             let reason = format!("entry {} is applied already", self.applied.0);
-            return Err(NodeError::BadSnapshot { index, reason }); // never backwards (O23)
+            let source = SnapshotHeadError::Inconsistent(reason);
+            return Err(NodeError::BadSnapshot { index, source }); // never backwards (O23)
         }
 
         let (head, content) = open()?;
@@ -301,7 +302,7 @@ impl Applier {
         self.members = MembersApplied {
             cluster: Arc::new(head.cluster.clone()),
             conf_state: mark.conf_state.clone(),
-            births: head.births.clone(),
+            directory_ids: head.directory_ids.clone(),
             changed: true,
         };
     }
@@ -325,12 +326,12 @@ impl Applier {
             summary.commit = index;
         }
 
-        SnapshotHead {
-            mark: SnapshotMark { index, term, conf_state: self.members.conf_state.clone() },
-            cluster: (*self.members.cluster).clone(),
-            window: self.window.clone(),
-            births: self.members.births.clone(),
-        }
+        SnapshotHead::new(
+            SnapshotMark { index, term, conf_state: self.members.conf_state.clone() },
+            (*self.members.cluster).clone(),
+            self.window.clone(),
+            self.members.directory_ids.clone(),
+        )
         .with_summary(summary)
     }
 }

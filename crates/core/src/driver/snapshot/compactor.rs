@@ -136,7 +136,7 @@ impl Compactor {
 
         self.snapshot_len = Some(len);
         let most = self.catch_up_bytes(len);
-        self.allow(core.superseded(None).max(self.log_sizes.beyond(index, most)));
+        self.allow(core.compaction_index(None).max(self.log_sizes.beyond(index, most)));
         self.compact(core, oldest_sent)?;
         self.tasks.push_back(CompactionTask::Notify(SnapshotNotice::Ended(Some(written))));
         Ok(())

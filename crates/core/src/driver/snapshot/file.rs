@@ -9,7 +9,6 @@ use oarlock_logstore::{SnapshotError, SnapshotId, SnapshotSink, SnapshotStore};
 use oarlock_wire::{SnapshotHead, SnapshotHeadError};
 
 use super::until_stop::UntilStop;
-use crate::util::chain::Chain;
 use crate::util::failpoint::fail_point;
 #[cfg(feature = "failpoints")]
 use crate::util::failpoint::injected;
@@ -73,8 +72,7 @@ impl Write for HurriedIfUrgent<'_> {
     }
 }
 
-/// Why a stored snapshot cannot be opened. The released errors of a node hold only the text of a head's
-/// error, so the conversions keep all its causes in that text.
+/// Why a stored snapshot cannot be opened.
 #[derive(Debug)]
 pub enum OpenError {
     /// The store cannot open the file.
@@ -92,9 +90,7 @@ impl From<OpenError> for NodeError {
     fn from(error: OpenError) -> Self {
         match error {
             OpenError::Store(error) => Self::Snapshot(error),
-            OpenError::Head { id, source } => {
-                Self::BadSnapshot { index: id.index, reason: Chain(&source).to_string() }
-            }
+            OpenError::Head { id, source } => Self::BadSnapshot { index: id.index, source },
         }
     }
 }
@@ -103,9 +99,7 @@ impl From<OpenError> for StartError {
     fn from(error: OpenError) -> Self {
         match error {
             OpenError::Store(error) => Self::Snapshot(error),
-            OpenError::Head { id, source } => {
-                Self::SnapshotHead(format!("snapshot {id}: {}", Chain(&source)))
-            }
+            OpenError::Head { id, source } => Self::SnapshotHead { id, source },
         }
     }
 }

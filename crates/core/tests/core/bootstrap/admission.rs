@@ -18,15 +18,15 @@ fn id(name: &str) -> u64 {
     founders("new", "abc").member_by_name(name).expect("listed").id
 }
 
-/// The same cluster, after all its members have run with the data directory id `birth`.
-fn has_run(cluster: Cluster, birth: u64) -> Cluster {
-    let births = cluster.members().map(|member| (member.id, birth)).collect();
-    cluster.with_births(births)
+/// The same cluster, after all its members have run with the data directory id `directory_id`.
+fn has_run(cluster: Cluster, directory_id: u64) -> Cluster {
+    let directory_ids = cluster.members().map(|member| (member.id, directory_id)).collect();
+    cluster.with_directory_ids(directory_ids)
 }
 
 /// Whether the founder `a` may start after each of these rounds.
 fn rounds(script: &[[Answer; 2]]) -> Result<Vec<bool>, Unwelcome> {
-    let mut admission = Admission::found(id("a"), &founders("new", "abc"));
+    let mut admission = Admission::bootstrap(id("a"), &founders("new", "abc"));
     script.iter().map(|answers| Ok(admission.decide(answers)? == Decision::Start)).collect()
 }
 
@@ -58,7 +58,7 @@ fn a_founder_that_has_run_is_refused_also_while_it_waits() {
 
 #[test]
 fn the_own_token_a_larger_cluster_and_a_place_that_never_served_are_judged_at_once() {
-    let restored = has_run(founders("new", "abc"), 7).founded_with(&[1; 32]);
+    let restored = has_run(founders("new", "abc"), 7).bootstrapped_with(&[1; 32]);
     let judge = |known| rounds(&[[Answer::Member(known), Answer::Silent]]);
     // As a joiner, a member that has run would be refused too (M21).
     for known in [has_run(founders("old", "abcd"), 7), restored] {
@@ -78,7 +78,7 @@ fn booted(names: &str) -> Recovered {
 fn a_seeded_generator_of_the_program_repeats_no_id() {
     let [one, other] = [7, 7].map(|seed| {
         fastrand::seed(seed);
-        booted("a").birth
+        booted("a").directory_id
     });
     assert_ne!(one, other, "M12");
 }
@@ -86,9 +86,10 @@ fn a_seeded_generator_of_the_program_repeats_no_id() {
 #[test]
 fn only_the_own_history_or_the_loss_of_the_majority_ends_a_member() {
     let recovered = booted("abc");
-    let in_history =
-        |id, birth| has_run(founders("new", "abc"), birth).with_history(Some(History::new(id, 5)));
-    let (ours, theirs) = (in_history(1, recovered.birth), in_history(2, 7));
+    let in_history = |id, directory_id| {
+        has_run(founders("new", "abc"), directory_id).with_history(Some(History::new(id, 5)))
+    };
+    let (ours, theirs) = (in_history(1, recovered.directory_id), in_history(2, 7));
     let without_a = |mut known: Cluster| {
         known.apply(&Change::Remove(id("a"))).map(|_| known).expect("a member")
     };
@@ -101,6 +102,7 @@ fn only_the_own_history_or_the_loss_of_the_majority_ends_a_member() {
     };
     let refused = judge(&[&theirs, &theirs]).expect_err("it cannot have a majority");
     assert!(refused.to_string().contains("keep this data directory"), "M14: {refused}");
+
     for outsider in [
         theirs.clone(),
         without_a(theirs.clone()),
@@ -134,11 +136,11 @@ fn of_two_members_the_wiped_founder_ends_and_the_survivor_stays() {
     grown.set_id(wiped.cluster.id());
     let how = Boot::Join { id: id("b"), cluster: grown.clone() };
     let survivor = boot(&mut MemStore::new(), &MemSnapshots::new(), &how).expect("it boots");
-    let grown = has_run(grown, survivor.birth);
+    let grown = has_run(grown, survivor.directory_id);
     let survivor =
         RunningMember::booted(&survivor).updated(grown.clone(), HistoryState::default(), false);
     assert_eq!(
-        survivor.check(&[(id("a"), has_run(founders("new", "a"), wiped.birth))].into()),
+        survivor.check(&[(id("a"), has_run(founders("new", "a"), wiped.directory_id))].into()),
         Ok([id("a")].into())
     );
     RunningMember::booted(&wiped).check_duplicate(&[(id("b"), grown)].into()).expect_err("M9");

@@ -20,7 +20,7 @@ fn metadata_of(cluster: &Cluster) -> Metadata {
     Metadata {
         id: cluster.members().next().expect("founded").id,
         cluster_id: cluster.id(),
-        birth: 7,
+        directory_id: 7,
         incarnation: 1,
         rescue_epoch: 0,
         contacts: Vec::new(),
@@ -41,12 +41,12 @@ pub(crate) fn head_of(cluster: &Cluster, index: u64, term: u64) -> SnapshotHead 
     let voters: Vec<u64> = cluster.voters().map(|member| member.id).collect();
     let learners: Vec<u64> = cluster.learners().map(|member| member.id).collect();
     let conf_state = ConfState::from((voters, learners));
-    SnapshotHead {
-        mark: SnapshotMark { index, term, conf_state },
-        cluster: cluster.clone(),
-        window: Window::new(),
-        births: [(1, 2)].into(),
-    }
+    SnapshotHead::new(
+        SnapshotMark { index, term, conf_state },
+        cluster.clone(),
+        Window::new(),
+        [(1, 2)].into(),
+    )
 }
 
 /// A log of empty entries 1 to 9 of term 1, all committed, and a snapshot at 6.
@@ -81,15 +81,15 @@ fn the_healthy_log_starts_from_its_snapshot() {
     let recovered = place.boot(&Boot::Restart).expect("nothing is wrong");
     assert_eq!(recovered.snapshot_id(), Some(SnapshotId { index: 6, term: 1 }));
     assert_eq!((recovered.applied(), recovered.hard_state.commit), (6, 9));
-    assert_eq!((recovered.cluster, recovered.births), (cluster, [(1, 2)].into()));
+    assert_eq!((&recovered.cluster, &recovered.directory_ids), (&cluster, &[(1, 2)].into()));
     assert!(recovered.snapshot_len > 0);
 }
 
 #[test]
-fn a_log_is_founded_or_joined_once() {
+fn a_log_is_bootstrapped_or_joined_once() {
     let mut place = Place::memory();
     assert_matches!(restart(&mut place), Err(BootError::NotInitialised));
-    let id = place.found(3).id;
+    let id = place.bootstrap(3).id;
     let cluster = founders(3);
     for boot in
         [Boot::New { id, cluster: cluster.clone() }, Boot::Join { id, cluster: cluster.clone() }]
@@ -118,7 +118,7 @@ fn a_log_that_is_not_ours_is_left_alone() {
 }
 
 #[test]
-fn who_founds_or_joins_is_checked() {
+fn who_bootstraps_or_joins_is_checked() {
     let boot = |boot: &Boot| Place::memory().boot(boot).expect_err("it must be refused");
     let cluster = founders(2);
     let id = cluster.members().next().expect("two").id;
@@ -270,6 +270,7 @@ fn terms_never_go_back() {
         place.write(&LogBatch { entries, hard_state, ..LogBatch::default() });
         refused(&mut place)
     };
+
     let falls = [empty(10, 3), empty(11, 2)];
     let error = with(&falls, 3);
     assert!(
@@ -279,10 +280,12 @@ fn terms_never_go_back() {
     assert_matches!(with(&[empty(10, 0)], 3), BootError::TermGoesBack { index: 10, .. });
     let error = with(&[empty(10, 4)], 3);
     assert!(matches!(error, BootError::TermBehindLog { term: 3, last_term: 4 }), "{error}");
+
     let mut place = Place::memory();
     let metadata = Some(metadata_of(&founders(3)).encode());
     place.write(&LogBatch { metadata, entries: &[empty(1, 0)], ..LogBatch::default() });
     assert_matches!(refused(&mut place), BootError::TermGoesBack { index: 1, .. });
+
     let (_, mut place) = healthy();
     place.write(&LogBatch {
         entries: &[empty(7, 1)],
@@ -405,14 +408,14 @@ fn the_log_s_own_failure_passes_through() {
 
 /// A snapshot's head holds these two besides the members.
 #[test]
-fn window_and_births_come_from_the_snapshot() {
+fn window_and_directory_ids_come_from_the_snapshot() {
     let (cluster, mut place) = healthy();
     let mut head = head_of(&cluster, 8, 1);
     let id = oarlock_membership::ProposalId { origin: 5, incarnation: 1, sequence: 1 };
     head.window.accept(id);
     place.snapshot(&head);
     let recovered = place.boot(&Boot::Restart).expect("nothing is wrong");
-    assert_eq!((recovered.window, recovered.births), (head.window, head.births));
+    assert_eq!((&recovered.window, &recovered.directory_ids), (&head.window, &head.directory_ids));
     // An application entry after the snapshot is no fault.
     let data = Payload::Application { id, data: "x".into() }.encode();
     let entry = convert::entry(10, 1, EntryType::EntryNormal, data);

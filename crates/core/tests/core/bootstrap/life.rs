@@ -107,7 +107,7 @@ fn to_raft(change: &ChangeEntry) -> ConfChangeV2 {
 #[test]
 fn a_founder_alone_elects_itself_and_does_so_again() {
     on_every_store(|place| {
-        let mut recovered = place.found(1);
+        let mut recovered = place.bootstrap(1);
         for life in 1..4 {
             let reader = place.open().0.reader();
             let mut node = PlainNode::begin(&recovered, reader);
@@ -125,7 +125,7 @@ fn a_founder_alone_elects_itself_and_does_so_again() {
 #[test]
 fn a_founder_among_three_waits_for_the_others() {
     on_every_store(|place| {
-        let recovered = place.found(3);
+        let recovered = place.bootstrap(3);
         let reader = place.open().0.reader();
         let mut node = PlainNode::begin(&recovered, reader);
         assert!(!node.run(place, MAX_TICKS), "one of three is no majority");

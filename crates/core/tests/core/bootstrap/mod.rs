@@ -4,12 +4,13 @@ mod admission;
 mod backup;
 mod checks;
 mod life;
+mod membership_check;
 mod place;
 mod replay;
+mod rescue_snapshot;
 mod restores;
 mod standalone;
 mod verdicts;
-mod welcome;
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use place::{LOSS_PATTERNS, Place, founders, on_every_store};
 
 /// As in etcd's first start: one AddNode for each founder, of term 1, all committed.
 #[test]
-fn founding_writes_one_entry_per_founder() {
+fn bootstrap_writes_one_entry_per_founder() {
     on_every_store(|place| {
         let cluster = founders(3);
         let id = cluster.members().next().expect("three").id;
@@ -34,14 +35,14 @@ fn founding_writes_one_entry_per_founder() {
         assert_eq!((state.term, state.vote, state.commit), (1, 0, 3));
         assert_eq!(first.cluster, Cluster::new(cluster.id()), "empty: a joiner replays the same");
         assert_eq!(first.contacts, cluster.members().cloned().collect::<Vec<_>>());
-        assert_ne!(first.birth, 0);
+        assert_ne!(first.directory_id, 0);
         assert!(first.snapshot.is_none(), "{:?}", first.snapshot);
 
         let entries = place.entries();
         assert!(entries.iter().all(|e| e.get_entry_type() == EntryType::EntryConfChange));
         place.crash();
         let again = place.boot(&Boot::Restart).expect("all of it was synced");
-        assert_eq!((again.id, again.incarnation, again.birth), (id, 2, first.birth));
+        assert_eq!((again.id, again.incarnation, again.directory_id), (id, 2, first.directory_id));
         assert_eq!((again.hard_state.commit, again.last_index), (3, 3));
         assert_eq!(again.contacts, first.contacts);
         assert_eq!(place.entries(), entries);
@@ -66,20 +67,20 @@ fn joining_writes_only_whose_log_it_is() {
 }
 
 #[test]
-fn each_start_is_a_new_life_of_the_same_birth() {
+fn each_start_is_a_new_life_of_the_same_directory_id() {
     on_every_store(|place| {
-        let first = place.found(1);
+        let first = place.bootstrap(1);
         for incarnation in 2..6 {
             if incarnation % 2 == 0 {
                 place.crash();
             }
             let next = place.boot(&Boot::Restart).expect("as it was");
-            assert_eq!((next.incarnation, next.birth), (incarnation, first.birth));
+            assert_eq!((next.incarnation, next.directory_id), (incarnation, first.directory_id));
         }
     });
-    let births: std::collections::BTreeSet<_> =
-        (0..50).map(|_| Place::memory().found(1).birth).collect();
-    assert_eq!(births.len(), 50, "another directory is another birth");
+    let directory_ids: std::collections::BTreeSet<_> =
+        (0..50).map(|_| Place::memory().bootstrap(1).directory_id).collect();
+    assert_eq!(directory_ids.len(), 50, "another directory is another birth");
 }
 
 /// A power cut after every single change to the disk, with several patterns of lost writes.
@@ -157,24 +158,26 @@ fn metadata_reads_back_or_is_an_error() {
     let metadata = Metadata {
         id: 1,
         cluster_id: 2,
-        birth: 3,
+        directory_id: 3,
         incarnation: 4,
         rescue_epoch: 5,
         contacts: founders(2).members().cloned().collect(),
         promised: Duration::from_millis(500),
     };
     assert_eq!(Metadata::decode(metadata.encode()), Ok(metadata.clone()));
+
     let encoded = metadata.encode();
     for len in 0..encoded.len() {
         // A record that is cut off between two fields may still decode, but never as another member's.
         if let Ok(shorter) = Metadata::decode(encoded.slice(..len)) {
-            assert_eq!((shorter.id, shorter.birth), (1, 3));
+            assert_eq!((shorter.id, shorter.directory_id), (1, 3));
         }
     }
+
     for broken in [
         Metadata { id: 0, ..metadata.clone() },
         Metadata { cluster_id: 0, ..metadata.clone() },
-        Metadata { birth: 0, ..metadata.clone() },
+        Metadata { directory_id: 0, ..metadata.clone() },
         Metadata { incarnation: 0, ..metadata },
     ] {
         assert!(Metadata::decode(broken.encode()).is_err(), "{broken:?}");
@@ -202,7 +205,7 @@ fn the_limit_of_learners_keeps_its_bytes_in_the_metadata() {
     let metadata = Some(Metadata::new(1, 2, 3).encode());
     log.append(&LogBatch { metadata, ..LogBatch::default() }).expect("written");
     let mut recovered = boot(&mut log, &snapshots, &Boot::Restart).expect("as cebf256 left it");
-    recovered.cluster = recovered.cluster.with_max_learners(4);
+    recovered.set_max_learners(4);
     recovered.record_max_learners(&mut log).expect("the first limit of this log");
     let again = boot(&mut log, &snapshots, &Boot::Restart).expect("it boots");
     assert_eq!(again.cluster.max_learners(), 4);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use oarlock_core::SnapshotView;
 use oarlock_core::bootstrap::{
-    Boot, BootError, Metadata, Recovered, boot, found_from_backup, is_initialised,
+    Boot, BootError, Metadata, Recovered, boot, bootstrap_from_backup, is_initialised,
 };
 use oarlock_logstore::{
     LogBatch, LogStore, MemSnapshots, MemStore, SnapshotStore, WalOptions, WalStore,
@@ -49,7 +49,7 @@ impl Place {
         self.try_open().expect("what a crash leaves opens")
     }
 
-    fn try_open(&mut self) -> Option<(&mut dyn LogStore, Arc<dyn SnapshotStore>)> {
+    pub(crate) fn try_open(&mut self) -> Option<(&mut dyn LogStore, Arc<dyn SnapshotStore>)> {
         match self {
             Self::Memory { log, snapshots } => Some((log, Arc::new(snapshots.clone()))),
             Self::Disk { disk, open } => {
@@ -76,23 +76,23 @@ impl Place {
         boot(log, &*snapshots, how).map_err(|error| error.to_string())
     }
 
-    /// Founds a cluster of `members` members, as the first of them.
-    pub(crate) fn found(&mut self, members: u16) -> Recovered {
+    /// Bootstraps a cluster of `members` members, as the first of them.
+    pub(crate) fn bootstrap(&mut self, members: u16) -> Recovered {
         let cluster = founders(members);
         let id = cluster.members().next().expect("at least one").id;
         self.boot(&Boot::New { id, cluster }).expect("an empty place")
     }
 
-    /// Founds a cluster from a backup, as its first member. A power cut may interrupt that.
-    pub(crate) fn try_found_from(
+    /// Bootstraps a cluster from a backup, as its first member. A power cut may interrupt that.
+    pub(crate) fn try_bootstrap_from(
         &mut self,
         cluster: &Cluster,
         backup: &mut dyn SnapshotView,
     ) -> Result<Recovered, String> {
         let id = cluster.members().next().expect("at least one").id;
         let (log, snapshots) = self.try_open().ok_or("it does not even open")?;
-        let founded = found_from_backup(log, &*snapshots, id, cluster, backup);
-        founded.map_err(|error| error.to_string())
+        let bootstrapped = bootstrap_from_backup(log, &*snapshots, id, cluster, backup);
+        bootstrapped.map_err(|error| error.to_string())
     }
 
     /// Power loss: everything unsynced is gone.

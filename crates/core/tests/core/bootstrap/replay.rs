@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 
 use assert_matches::assert_matches;
-use oarlock_core::bootstrap::{BootError, found_from_backup};
+use oarlock_core::bootstrap::{BootError, bootstrap_from_backup};
 use oarlock_core::driver::replay::{ReplayError, replay};
 use oarlock_core::{ApplyError, Committed, NodeError, RestoreError, SnapshotView, StateMachine};
 use oarlock_logstore::{LogBatch, LogStore, MemSnapshots, MemStore, SnapshotId, convert};
@@ -47,6 +47,10 @@ impl StateMachine for Calls {
     fn members_changed(&mut self, cluster: &Cluster) {
         self.text += &format!("{} members; ", cluster.members().len());
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 struct Content;
@@ -60,9 +64,9 @@ impl SnapshotView for Content {
 /// A snapshot at index 1, and entries up to 8, of which those up to 4 are known to be committed.
 fn stopped_member() -> (MemStore, MemSnapshots) {
     let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
-    let cluster = founders(3).founded_at(Levels::new(1, 1));
+    let cluster = founders(3).bootstrapped_at(Levels::new(1, 1));
     let ids: Vec<_> = cluster.members().map(|member| member.id).collect();
-    found_from_backup(&mut log, &snapshots, ids[0], &cluster, &mut Content).expect("empty");
+    bootstrap_from_backup(&mut log, &snapshots, ids[0], &cluster, &mut Content).expect("empty");
     let normal = |payload: Payload| (EntryType::EntryNormal, payload.encode());
     let command = |origin, sequence, text: &'static str| {
         normal(Payload::Application { id: ProposalId::new(origin, 1, sequence), data: text.into() })
@@ -93,7 +97,7 @@ fn a_replay_applies_what_a_node_would_and_writes_nothing() {
         (UncommittedTail::Keep, (8, 2), "second; 2 members; last; "),
     ] {
         let state = Calls { max_level: 2, ..Calls::default() };
-        let found = replay(&log, &snapshots, state, tail).expect("a sound log");
+        let found = replay(&log, &snapshots, state, tail).expect("a healthy log");
         assert_eq!(found.state.text, format!("{committed}{rest}"), "D7");
         assert_eq!((found.applied_index, found.applied_term), applied);
         assert_eq!((found.commit_index, found.last_index, found.last_term), (4, 8, 2));

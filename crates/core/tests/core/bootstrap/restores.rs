@@ -3,7 +3,7 @@
 use assert_matches::assert_matches;
 use oarlock_core::StartError;
 use oarlock_core::bootstrap::{
-    Boot, Metadata, Standalone, begin_restore, boot, end_restore, found_from_state,
+    Boot, Metadata, Standalone, begin_restore, boot, bootstrap_from_state, end_restore,
 };
 use oarlock_logstore::{LogBatch, LogStore, MemSnapshots, MemStore};
 use oarlock_membership::{Levels, UncommittedTail};
@@ -29,18 +29,28 @@ fn the_record_of_a_restore_keeps_its_bytes() {
 
 #[test]
 fn the_record_of_a_restore_outlasts_restarts_and_rescues() {
-    let cluster = founders(1).founded_at(Levels::new(3, 0));
+    let cluster = founders(1).bootstrapped_at(Levels::new(3, 0));
     let id = cluster.members().next().expect("one").id;
     // A head without content follows only a complete restore.
     for (mut content, trusted) in [(Some(vec![7_u8]), 0), (None, 1)] {
         let mut log = MemStore::new();
         let snapshots = MemSnapshots::new();
-        found_from_state(&mut log, &snapshots, id, &cluster, content.as_mut().map(|it| it as _))
-            .expect("founded");
+        bootstrap_from_state(
+            &mut log,
+            &snapshots,
+            id,
+            &cluster,
+            content.as_mut().map(|it| it as _),
+        )
+        .expect("founded");
         begin_restore(&mut log, 1).expect("written");
 
         let rescue = Standalone::new(UncommittedTail::Keep);
-        for how in [Boot::Restart, Boot::StandaloneWithData { rescue, applied: 1 }, Boot::Restart] {
+        for how in [
+            Boot::Restart,
+            Boot::Standalone(Standalone { applied: Some(1), ..rescue }),
+            Boot::Restart,
+        ] {
             let recovered = boot(&mut log, &snapshots, &how).expect("it boots");
             assert_eq!(recovered.trusted_index(1).ok(), Some(trusted), "O57: {how:?}");
             assert_eq!(recovered.trusted_index(2).ok(), Some(2), "later entries were applied");

@@ -12,8 +12,7 @@ use crate::bootstrap::checks::head_of;
 use crate::bootstrap::life::{MAX_TICKS, PlainNode};
 use crate::bootstrap::place::{LOSS_PATTERNS, Place, founders, on_every_store};
 
-const KEEP: Standalone =
-    Standalone { tail: UncommittedTail::Keep, keep_cluster_id: false, again: false };
+const KEEP: Standalone = Standalone::new(UncommittedTail::Keep);
 const DISCARD: Standalone = Standalone { tail: UncommittedTail::Discard, ..KEEP };
 
 fn data(index: u64, term: u64) -> Entry {
@@ -33,8 +32,8 @@ fn change(index: u64, term: u64, change: &ChangeEntry) -> Entry {
 }
 
 /// One of three founders: entries up to 8, of which 6 are known to be committed.
-fn survivor(place: &mut Place) -> u64 {
-    let id = place.found(3).id;
+pub(super) fn survivor(place: &mut Place) -> u64 {
+    let id = place.bootstrap(3).id;
     let entries: Vec<_> = (4..=8).map(|index| data(index, 2)).collect();
     let hard_state = Some(hard_state(2, 0, 6));
     place.write(&LogBatch { entries: &entries, hard_state, ..LogBatch::default() });
@@ -55,7 +54,7 @@ fn the_rescued_member_leads_alone() {
             assert_eq!((recovered.hard_state.term, recovered.hard_state.vote), (3, id));
             assert_ne!(recovered.cluster.id(), old.cluster_id, "old members cannot talk to it");
             assert_eq!((recovered.incarnation, recovered.rescue_epoch), (old.incarnation + 1, 1));
-            assert_eq!(recovered.birth, old.birth);
+            assert_eq!(recovered.directory_id, old.directory_id);
             assert!(recovered.contacts.iter().all(|member| member.id == id), "nobody is dialled");
 
             place.crash();
@@ -108,7 +107,7 @@ fn a_flag_left_on_changes_nothing() {
         let on_purpose = Standalone { again: true, ..KEEP };
         let second = place.boot(&Boot::Standalone(on_purpose)).expect("on purpose");
         assert_eq!(second.rescue_epoch, 2);
-        assert_eq!(second.rescued.map(|plan| plan.removed.len()), Some(1));
+        assert_eq!(second.rescued.clone().map(|plan| plan.removed.len()), Some(1));
         assert_ne!(second.cluster.id(), first.cluster.id());
     });
 }
@@ -131,7 +130,7 @@ fn a_member_that_joined_a_rescued_cluster_can_be_rescued_in_its_turn() {
         });
         let second = place.boot(&Boot::Standalone(KEEP)).expect("so can this one");
         assert_eq!(second.rescue_epoch, 2);
-        assert_eq!(second.rescued.map(|plan| plan.removed), Some(vec![first.id]));
+        assert_eq!(second.rescued.clone().map(|plan| plan.removed), Some(vec![first.id]));
         assert_ne!(second.cluster.id(), first.cluster.id());
     });
 }
@@ -153,7 +152,7 @@ fn a_plan_writes_nothing() {
 #[test]
 fn a_sole_voter_can_drop_its_tail() {
     on_every_store(|place| {
-        place.found(1);
+        place.bootstrap(1);
         let entries: Vec<_> = (2..=5).map(|index| data(index, 2)).collect();
         let state = hard_state(2, 0, 3);
         place.write(&LogBatch {
@@ -187,7 +186,7 @@ fn the_cluster_id_can_be_kept() {
 fn a_learner_or_a_removed_member_can_be_the_survivor() {
     for removed in [false, true] {
         on_every_store(|place| {
-            let id = place.found(3).id;
+            let id = place.bootstrap(3).id;
             let mut cluster = founders(3);
             let mut myself = cluster.member(id).expect("a founder").clone();
             cluster.apply(&Change::Remove(id)).expect("known");
@@ -230,7 +229,7 @@ fn a_learner_or_a_removed_member_can_be_the_survivor() {
 #[test]
 fn the_plan_sees_what_the_apply_loop_saw() {
     let mut place = Place::memory();
-    let id = place.found(2).id;
+    let id = place.bootstrap(2).id;
     let other = founders(2).members().find(|member| member.id != id).expect("two").id;
     let proposal = ProposalId { origin: other, incarnation: 1, sequence: 1 };
     let update = AttributeUpdate::PeerUrls { member: other, peer_urls: vec!["http://x:1".into()] };
@@ -244,7 +243,7 @@ fn the_plan_sees_what_the_apply_loop_saw() {
         ..LogBatch::default()
     });
     let recovered = place.boot(&Boot::Standalone(KEEP)).expect("it can be rescued");
-    let plan = recovered.rescued.expect("it says what it did");
+    let plan = recovered.rescued.clone().expect("it says what it did");
     assert_eq!((plan.refused, plan.removed), (vec![4], vec![other]));
 }
 
@@ -252,7 +251,7 @@ fn the_plan_sees_what_the_apply_loop_saw() {
 fn a_joint_configuration_is_left_first() {
     use oarlock_membership::record::ConfChangeTransition;
     on_every_store(|place| {
-        let id = place.found(3).id;
+        let id = place.bootstrap(3).id;
         let others: Vec<_> =
             founders(3).members().map(|member| member.id).filter(|other| *other != id).collect();
         let joint = ChangeEntry::joint(

@@ -43,7 +43,7 @@ fn check_lost_entries(golden: &str, remedy: Remedy) {
         log = log.crash();
         let error = boot(&mut log, &snapshots, &Boot::Restart).expect_err("M19");
         assert!(
-            matches!(error, BootError::Verdict { .. }) && error.remedy() == Some(remedy),
+            matches!(error, BootError::DirectoryVerdict { .. }) && error.remedy() == Some(remedy),
             "{error}"
         );
     }
@@ -66,8 +66,9 @@ fn only_the_rescued_member_itself_proves_a_rescue_of_this_history() {
         let checked = RunningMember::booted(&recovered)
             .updated(cluster.clone(), own, true)
             .check(&answers.into());
-        matches!(checked, Err(Unwelcome::Verdict { .. }))
+        matches!(checked, Err(Unwelcome::DirectoryVerdict { .. }))
     };
+
     assert!(ends(true, c, 7), "although it has a majority");
     assert!(!ends(true, c, 8), "M14: another history");
     assert!(!ends(true, b, 7), "M14: a copy of another member at that address");

@@ -66,6 +66,7 @@ fn an_answer_to_an_earlier_try_confirms_reads_and_begins_no_lease() {
         sim.tick(1);
     }
     assert_eq!(sim.core(1).read_retries(), 1, "it asks again");
+
     sim.net.clear();
     for (from, to, packet) in answers {
         sim.deliver(from, to, packet);
@@ -81,6 +82,7 @@ fn the_fastest_followers_elect_nobody_within_the_lease_of_the_slowest_leader() {
     let mut sim = elected(10);
     lease(&mut sim, 1);
     sim.cut.push(1);
+
     for tick in 1..=10 {
         assert_ne!(sim.node(2).core.vitals().role, Role::Leader, "before tick {tick}");
         sim.tick(2);
@@ -91,6 +93,7 @@ fn the_fastest_followers_elect_nobody_within_the_lease_of_the_slowest_leader() {
     assert_eq!(sim.node(2).core.vitals().role, Role::Leader);
     sim.propose(2, "new");
     sim.settle();
+
     // Five intervals of a clock that runs at 110 percent.
     let passed = 5 * Duration::from_millis(100) * 100 / 110;
     sim.core(1).set_time(Duration::from_millis(START_MS) + passed);
@@ -121,6 +124,7 @@ fn a_deposed_leader_has_no_lease_left_when_another_is_elected() {
     };
     assert_eq!(sim.node(1).core.vitals().role, Role::Leader, "it does not know yet");
     assert_eq!(sim.core(1).lease_read(), None, "{now}");
+
     sim.propose(second, "new");
     sim.settle();
     assert!(sim.node(second).core.vitals().commit > sim.node(1).core.vitals().commit);

@@ -134,12 +134,14 @@ fn a_shorter_timeout_does_not_cut_a_promise_short() {
     lease(&mut sim, 1); // 1 and 2, while 3 hears nothing
     sim.cut = vec![1];
     restart(&mut sim, 2, leases_off().election_ticks(5));
+
     for tick in 1..=10 {
         let role = sim.node(2).core.vitals().role;
         assert_ne!(role, Role::Leader, "elected before tick {tick}, while a lease is in force");
         sim.tick(2);
         sim.settle();
     }
+
     sim.core(2).handle_campaign();
     sim.settle();
     assert_eq!(sim.node(2).core.vitals().role, Role::Leader, "the promise is over");
@@ -265,7 +267,7 @@ fn a_promise_that_is_over_is_forgotten() {
     restart(&mut sim, 2, leases_off());
     let bound = |sim: &mut Sim| {
         let ticks = (0..100).take_while(|_| {
-            let bound = sim.node(2).core.is_bound();
+            let bound = sim.node(2).core.holds_vote_promise();
             sim.tick(2);
             bound
         });
@@ -304,6 +306,7 @@ fn what_is_not_on_disk_is_not_promised() {
     restart(&mut sim, 3, leases_on().election_ticks(20)); // its log has the promise for 10 ticks
     sim.core(1).handle_read(7);
     sim.poll(1);
+
     let mut promises = Vec::new();
     while let Some((from, to, packet)) = sim.net.pop_front() {
         if let Packet::Raft(message) = &packet

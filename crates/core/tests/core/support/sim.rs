@@ -160,7 +160,7 @@ impl Sim {
             writes_promises: true,
             slow_reads: false,
         };
-        sim.cluster.found(&sim.founders);
+        sim.cluster.bootstrap(&sim.founders);
         for id in 1..=count {
             sim.boot(id, &Boot::New { id, cluster: sim.founders.clone() });
         }

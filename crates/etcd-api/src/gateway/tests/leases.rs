@@ -62,12 +62,14 @@ async fn closing_the_connection_ends_the_wait_for_a_lock() {
         let waited = tokio::time::timeout(BOUND, wait).await;
         assert!(waited.is_ok(), "{count} keys are expected, not {}", keys());
     };
+
     let lock = in_base64(r#"{"name":"<l>"}"#);
     let held = post(&served, "lock/lock", &lock).await.parsed().body;
     let key = json!({ "key": held["key"] }).to_string();
     let wait = tokio::time::timeout(Duration::from_millis(300), post(&served, "lock/lock", &lock));
     let ((), waited) = tokio::join!(has_keys(2), wait);
     assert!(waited.is_err(), "two hold the lock");
+
     has_keys(1).await;
     check(&served, &[("lock/unlock", &key, "{}")]).await;
     assert_eq!(post(&served, "lock/lock", &lock).await.status, 200);

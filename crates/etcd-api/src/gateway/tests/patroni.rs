@@ -77,12 +77,14 @@ async fn errors_are_recognised() {
         (lost.status, lost.body),
         (404, json!({ "error": text, "message": text, "code": Code::NotFound as i32 }))
     );
+
     served.fake.fail(crate::error::Error::NoLeader);
     let elsewhere = post(&served, "kv/range", r#"{"key":"a2V5"}"#).await.parsed();
     assert_eq!(
         (elsewhere.status, &elsewhere.body["code"]),
         (503, &json!(Code::Unavailable as i32))
     );
+
     let auth = post(&served, "auth/authenticate", r#"{"name":"a","password":"b"}"#).await.parsed();
     let text = "etcdserver: authentication is not enabled";
     assert_eq!(

@@ -154,6 +154,7 @@ async fn streams_fail_in_their_own_form() {
     );
     let mut lines = watch(&served, "").await;
     assert_eq!(result(lines.next().await), json!({ "created": true }));
+
     served.stop();
     let text = "etcdserver: server stopped";
     assert_eq!(

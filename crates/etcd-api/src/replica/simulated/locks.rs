@@ -145,7 +145,7 @@ impl Locks {
             count(&self.counts.jumped);
         }
         for number in 0..self.clients.len() {
-            if self.clients[number].hear(at.now, applied(on), self.latest) {
+            if self.clients[number].handle_answers(at.now, applied(on), self.latest) {
                 count(&self.counts.taken);
                 let mut others =
                     self.clients.iter().enumerate().filter(|(other, _)| *other != number);
@@ -303,7 +303,7 @@ impl Services<KvMachine> for Locks {
         Ok(self.requests(on.id, at.now))
     }
 
-    fn hear(
+    fn handle_response(
         &mut self,
         on: &Running<'_, KvMachine>,
         at: Moment,
@@ -412,6 +412,7 @@ fn no_two_clients_hold_a_lock_and_no_lease_ends_early() {
         result.unwrap_or_else(|failure| panic!("{failure}"));
         return;
     }
+
     let Counts { taken, renewed, expired, overruled, written, jumped, .. } = &*counts;
     let seen = || [taken, renewed, expired, overruled, written, jumped].map(Cell::get);
     let is_enough =

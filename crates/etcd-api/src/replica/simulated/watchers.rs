@@ -287,6 +287,7 @@ fn a_thousand_watchers_see_each_change_once_whatever_fails() {
     let usual = if super::is_short() { 2 } else { 4 };
     let seeds = super::seeds::range(usual);
     let count = seeds.end - seeds.start;
+
     for seed in seeds {
         let [seen, counts] = [&counts, &counts].map(Rc::clone);
         let command = move |number| command(seed, number, seen.latest.get());
@@ -298,6 +299,7 @@ fn a_thousand_watchers_see_each_change_once_whatever_fails() {
         }
         run.run().unwrap_or_else(|failure| panic!("{failure}"));
     }
+
     let Counts { events, moves, compacted, progress, .. } = &*counts;
     let counts = [events, moves, compacted, progress].map(Cell::get);
     assert!(counts.iter().all(|times| *times > 100 * count), "{counts:?}");

@@ -20,7 +20,7 @@ fn image(machine: &mut KvMachine) -> Vec<u8> {
     image
 }
 
-/// One member applies the whole log. Others begin with a snapshot of the first, before and after the rise.
+/// One member applies the whole log. Others begin with a snapshot of the first, before and after the level upgrade.
 #[test]
 fn members_agree_whether_they_rose_with_the_log_or_with_a_snapshot() {
     let mut first = KvMachine::default();
@@ -50,7 +50,7 @@ fn members_agree_whether_they_rose_with_the_log_or_with_a_snapshot() {
         };
         let outcome = apply(&first, index, op.clone());
         let refused = matches!(index, 20 | 21 | 40).then_some(match index {
-            40 => Refusal::Compacted, // what was overwritten before the rise is gone
+            40 => Refusal::Compacted, // what was overwritten before the level upgrade is gone
             _ => Refusal::LevelTooLow,
         });
         assert_eq!(outcome.as_ref().err().copied(), refused.map(Into::into), "entry {index}");

@@ -157,6 +157,7 @@ proptest! {
             let refused = outcome.ok().and_then(refusal);
             let without_answer = follower.apply_entry(index, 1, &entry, Answer::Unwanted).expect("as the other");
             prop_assert_eq!(refusal(without_answer), refused);
+
             if index == restart as u64 {
                 let at = SnapshotId { index, term: 1 };
                 restored.restore(at, &mut image(&mut asked).as_slice()).expect("whole");
@@ -165,6 +166,7 @@ proptest! {
                 restored.apply_entry(index, 1, &entry, answer).expect("as the other").ok();
             }
         }
+
         prop_assert_eq!(image(&mut asked), image(&mut follower));
         prop_assert_eq!(image(&mut asked), image(&mut restored));
         let digest = |machine: &KvMachine| machine.published().store.with(Store::digest);

@@ -41,6 +41,7 @@ fn stored_commands_mean_what_they_always_meant() {
             Err(refusal) => format!("refused {refusal}"),
             other => panic!("{name}: {other:?}"),
         };
+
         let (revision, digest) =
             machine.published().look(|store, applied| (store.revision(), applied.digest));
         again += &format!(

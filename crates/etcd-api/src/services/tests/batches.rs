@@ -160,6 +160,7 @@ async fn read_only_transactions_of_any_size_share_the_round_of_ranges() {
     served.fake.kv().apply(&Command::Put(put("new", "v")), Answer::Unwanted).expect("a put");
     drop(round);
     all_succeed([first]).await;
+
     for ((txn, answer), is_large) in txns.iter().zip(answers).zip([false, false, true]) {
         let answer = answer.await.expect("the connection lives");
         assert_eq!(answer.headers().contains_key("date"), is_large, "only a worker adds a date");
@@ -193,12 +194,14 @@ async fn reads_that_wait_are_bounded_in_bytes() {
     let connection = Connection::open(&served).await;
     let round = served.fake.0.reading.lock().await;
     let long = get(&"k".repeat(60 << 10));
+
     let mut answers = Vec::new();
     for _ in 0..400 {
         answers.push(connection.call(Method::Range, &long));
         sleep(Duration::from_millis(1)).await;
         connection.settle().await;
     }
+
     drop(round);
     let mut waiting_kib = 0;
     for answer in answers {
@@ -257,7 +260,7 @@ async fn large_answers_are_left_to_the_services() {
 
 #[tokio::test]
 async fn unread_ranges_hold_the_memory_of_their_connection() {
-    for level in [Level::Latest, Level::History] {
+    for level in [Level::NoHistory, Level::History] {
         let served = Served::start(ROOMY).await;
         served.fake.kv().raise(level);
         check_unread_answers(&served, Method::Range, &get("k")).await;

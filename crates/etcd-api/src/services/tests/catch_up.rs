@@ -80,6 +80,7 @@ async fn only_a_leader_ends_the_wait_of_a_member_whose_users_may_be_out_of_date(
         sleep(ELECTION_TIMEOUT / 2).await;
         let is_guarded = start.users == UsersAre::Enabled && !waits;
         assert_eq!(caught_up.initialized(), is_guarded, "U10, at once: {start:?}");
+
         sleep(LONG).await;
         assert_eq!(caught_up.initialized(), !waits, "U10: {start:?}");
         drop(no_round_ends);

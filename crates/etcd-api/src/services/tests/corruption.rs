@@ -4,7 +4,7 @@ use oarlock_kv::{
     Level, command,
     pb::{AlarmChange, AlarmMember, command::Op},
 };
-use oarlock_raftnode::Difference;
+use oarlock_raftnode::status::Difference;
 
 use super::*;
 use crate::tasks::corruption::raise_alarms;

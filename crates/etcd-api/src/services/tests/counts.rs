@@ -12,6 +12,7 @@ async fn a_call_that_times_out_is_handled_on_every_path() {
     let served = Served::start(ROOMY).await;
     let connection = Connection::open(&served).await;
     let _no_round_ends = served.fake.0.reading.lock().await;
+
     // The batch loop ends the first, a worker the second, and the routes the third.
     for (path, body) in [
         (Method::Range.path(), framed(&get("k"))),
@@ -22,6 +23,7 @@ async fn a_call_that_times_out_is_handled_on_every_path() {
         assert_eq!(code(answer).await, Code::DeadlineExceeded, "{path}");
         let method = served.counts.method(path).expect("a method");
         let begun = Instant::now();
+
         while method.handled(Code::DeadlineExceeded).load(Ordering::Relaxed) != 1 {
             assert!(begun.elapsed() < BOUND, "{path} is not counted: {method:?}");
             tokio::task::yield_now().await;

@@ -143,6 +143,7 @@ async fn a_lease_ends_unless_it_is_kept_alive() {
     }
     let mut renewals = Renewals::open(&served).await;
     assert_eq!(renewals.renew(99).await, 0, "an answer, not an error");
+
     for _ in 0..4 {
         assert_eq!(renewals.renew(1).await, 2);
         served.age_leases(Duration::from_secs(1)).await;
@@ -151,6 +152,7 @@ async fn a_lease_ends_unless_it_is_kept_alive() {
     served.wait_until("two leases end", |store| store.lease_count() == 1).await;
     assert_eq!(served.revision(), 6, "T5: each lease ends in a revision of its own");
     assert_eq!(renewals.renew(2).await, 0);
+
     let Renewals { requests, mut answers } = renewals;
     drop(requests);
     assert!(answers.message().await.expect("no error").is_none(), "the client has said all");
@@ -281,6 +283,7 @@ async fn a_leader_that_was_paused_asks_again_whether_it_leads() {
     let before = rounds();
     assert_eq!(renewals.renew(1).await, 60);
     assert_eq!(rounds(), before + 1);
+
     let paused = served.fake.0.confirming.lock().await;
     let resume = async {
         tokio::time::sleep(Duration::from_millis(1200)).await;
@@ -303,6 +306,7 @@ async fn many_leases_that_end_together_let_writes_pass() {
         let grant = command::Op::Grant(Grant { id, ttl: 0 });
         served.fake.kv().apply(&grant, Answer::Unwanted).expect("a new lease");
     }
+
     served.fake.lead(TERM + 1); // finds them in the store
     let under_way = || served.fake.0.revoking.load(Ordering::Relaxed);
     let begin = async {
@@ -377,10 +381,12 @@ async fn a_lease_does_not_end_while_its_renewal_waits_for_a_slow_apply() {
     served.fake.0.vitals.lock().committed = 1;
     let rounds = || served.fake.0.rounds.load(Ordering::Relaxed);
     served.fake.leases().begin(TERM, served.fake.kv());
+
     for id in [1, 2, 3] {
         let grant = oarlock_kv::command::encode(command::Op::Grant(Grant { id, ttl: 1 }));
         served.fake.propose(grant.expect("a command")).await.expect("a new lease");
     }
+
     let before = rounds();
     renewals.requests.send(LeaseKeepAliveRequest { id: 1 }).await.expect("the stream is open");
     served.wait_until("a round begins", |_| rounds() > before).await;
@@ -389,6 +395,7 @@ async fn a_lease_does_not_end_while_its_renewal_waits_for_a_slow_apply() {
     tokio::time::sleep(Duration::from_millis(1500)).await;
     served.fake.0.vitals.lock().applied = 1;
     drop(slow);
+
     for id in [1, 2] {
         let answer = timeout(BOUND, renewals.answers.message()).await.expect("an answer in time");
         let answer = answer.expect("no error").expect("one answer for each request");

@@ -60,11 +60,13 @@ async fn a_lock_has_one_holder_at_a_time_in_the_order_of_asking() {
     assert_eq!(held.key, "l/a");
     assert_eq!(served.lock("l", 0xa).await.expect("its own").key, "l/a");
     assert_eq!(served.lock("other", 0xb).await.expect("free").key, "other/b");
+
     let second = served.queue(0xb).await;
     let third = served.queue(0xc).await;
     served.locks().unlock(UnlockRequest { key: held.key }).await.expect("served");
     let held = timeout(BOUND, second).await.expect("its turn").expect("no panic");
     assert_eq!(held.expect("the lock").key, "l/b");
+
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!third.is_finished(), "T6: two hold the lock");
     let mut kv = served.kv();
@@ -106,6 +108,7 @@ async fn a_waiter_that_is_removed_late_takes_no_lock_away() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
+
     timeout(BOUND, tried).await.expect("its key is to be deleted");
     served.locks().unlock(UnlockRequest { key: held.key }).await.expect("served");
     assert_eq!(served.lock("l", 2).await.expect("its turn").key, "l/2");

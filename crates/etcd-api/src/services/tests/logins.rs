@@ -85,6 +85,7 @@ async fn a_login_starts_over_if_the_password_changes_while_it_is_verified() {
         let api = api(Tokens::new(kind, 0)).await;
         change(&api, auth::Change::Enable).await;
         let set = |to| auth::Change::ChangePassword { user: "ada".into(), password: hash(to) };
+
         for (meanwhile, expected) in [
             (auth::Change::AddRole { role: "unrelated".into() }, Ok("ada".to_owned())),
             (set("old"), Ok("ada".to_owned())),

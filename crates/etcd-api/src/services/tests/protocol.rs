@@ -40,6 +40,21 @@ async fn a_compressed_request_is_limited_by_its_unpacked_size() {
 }
 
 #[tokio::test]
+async fn a_message_of_several_gzip_members_is_read_whole() {
+    let served = Served::start(ROOMY).await;
+    let connection = Connection::open(&served).await;
+    let members = [put("k", Vec::new()), put("", b"value".to_vec())]
+        .map(|part| gzipped(&part).slice(5..))
+        .concat();
+    let body = [&[1][..], &(members.len() as u32).to_be_bytes(), &members].concat();
+
+    let answer = connection.send(Method::Put.path(), &[("grpc-encoding", "gzip")], body.into());
+    assert_eq!(code(answer).await, Code::Ok);
+    let read = oarlock_kv::pb::RangeRequest { key: "k".into(), ..Default::default() };
+    assert_eq!(served.kv().range(read).await.expect("served").into_inner().kvs[0].value, "value");
+}
+
+#[tokio::test]
 async fn a_call_ends_at_its_timeout_on_every_path() {
     let served = at_level_1().await;
     let connection = Connection::open(&served).await;
@@ -48,6 +63,7 @@ async fn a_call_ends_at_its_timeout_on_every_path() {
     }
     let lock = |lease| framed(&LockRequest { name: "l".into(), lease });
     assert_eq!(code(connection.send("/v3lockpb.Lock/Lock", &[], lock(1))).await, Code::Ok);
+
     let _no_round_ends = served.fake.0.reading.lock().await;
     for (path, body) in [
         (Method::Range.path(), framed(&get("k"))),
@@ -58,6 +74,7 @@ async fn a_call_ends_at_its_timeout_on_every_path() {
         let answer = connection.send(path, &[("grpc-timeout", "20m")], body);
         assert_eq!(code(answer).await, Code::DeadlineExceeded, "{path}");
     }
+
     let answer =
         request(&served, "POST", "/v3/kv/range", "Grpc-Timeout: 20m\r\n", r#"{"key":"aw=="}"#);
     assert_eq!(answer.await.status, 504);
@@ -74,6 +91,7 @@ async fn a_learner_refuses_with_the_code_at_which_the_client_moves_on() {
     *served.fake.0.cluster.lock() = Arc::new(cluster);
     let connection = Connection::open(&served).await;
     let (old, new) = (Code::Unavailable, Code::FailedPrecondition);
+
     for (version, read, write) in
         [("3.4", old, old), ("3.5", old, old), ("3.6", new, new), ("", old, new)]
     {
@@ -165,6 +183,7 @@ async fn only_a_write_that_changed_keys_is_said_to_have_taken_effect() {
     let reads = TxnRequest { success: ops(Op::RequestRange(get("k")), 60), ..Default::default() };
     let (write, reads) =
         (ops(Op::RequestPut(put("k", vec![0; 900_000])), 1), ops(Op::RequestTxn(reads), 60));
+
     for (success, failure, begins) in [
         (
             [&write[..], &reads].concat(),

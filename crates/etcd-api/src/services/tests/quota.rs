@@ -1,7 +1,9 @@
 //! Writes that would exceed the quota, which is 2000 bytes here.
 
+use oarlock_etcd_proto::authpb::Permission;
 use oarlock_etcd_proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, lease_client::LeaseClient,
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest, DeleteRangeRequest,
+    LeaseGrantRequest, auth_client::AuthClient, lease_client::LeaseClient,
 };
 use oarlock_kv::Level;
 
@@ -96,4 +98,26 @@ async fn writes_in_flight_that_add_nothing_raise_no_alarm() {
         answer.expect("the branch with the put is never taken");
     }
     assert_eq!(keys_and_alarms(&served), (0, 0));
+}
+
+#[tokio::test]
+async fn roles_count_towards_the_quota_and_a_full_store_lets_rights_be_taken_away() {
+    let served = start().await;
+    served.fake.kv().raise(Level::Users);
+    let mut auth = AuthClient::new(served.channel.clone());
+    let name = "r".repeat(1700);
+    let grant = |perm_type, key: &'static str| AuthRoleGrantPermissionRequest {
+        name: name.clone(),
+        perm: Some(Permission { perm_type, key: key.into(), ..Default::default() }),
+    };
+    auth.role_add(AuthRoleAddRequest { name: name.clone() }).await.expect("it fits");
+    auth.role_grant_permission(grant(2, "a")).await.expect("it fits");
+    assert_eq!(served.fake.kv().with(used_bytes), 1700 + 1 + 2 * 128);
+
+    let refused = auth.role_grant_permission(grant(2, "b")).await;
+    assert_status(refused, Code::ResourceExhausted, NO_SPACE);
+
+    auth.role_grant_permission(grant(0, "a")).await.expect("K4: it takes the right to write");
+    auth.role_delete(AuthRoleDeleteRequest { role: name.clone() }).await.expect("K4");
+    assert_eq!(served.fake.kv().with(used_bytes), 0);
 }

@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BytesMut};
 use h2::{RecvStream, client::ResponseFuture};
-use oarlock_etcd_proto::etcdserverpb::{FullStatusResponse, RangeResponse, RangeStreamResponse};
+use oarlock_etcd_proto::etcdserverpb::{RangeResponse, RangeStreamResponse, StatusResponse};
 use oarlock_grpc::MESSAGE_HEADER;
 use oarlock_kv::{Level, pb::range_request::SortOrder};
 use prost::Message;
@@ -143,8 +143,8 @@ async fn the_status_has_the_fields_of_etcd_3_6() {
     let served = Served::start(LIMITS).await;
     let connection = Connection::open(&served).await;
     let answer = connection.send("/etcdserverpb.Maintenance/Status", &[], framed(&()));
-    let (statuses, _) = messages::<FullStatusResponse>(begun(answer).await).await;
-    let FullStatusResponse { storage_version, db_size_quota, downgrade_info, .. } = &statuses[0];
+    let (statuses, _) = messages::<StatusResponse>(begun(answer).await).await;
+    let StatusResponse { storage_version, db_size_quota, downgrade_info, .. } = &statuses[0];
     assert_eq!((storage_version.as_str(), *db_size_quota), ("3.5.0", 2000));
     assert_eq!(*downgrade_info, Some(Default::default()));
     let json = post(&served, "maintenance/status", "{}").await.parsed().body;

@@ -3,7 +3,7 @@
 use oarlock_etcd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use oarlock_kv::{
     Level,
-    backup::{self, Checksum},
+    backup::{self, Checksum, UsersPolicy},
     pb::{Compaction, command},
 };
 use sha2::{Digest, Sha256};
@@ -48,6 +48,14 @@ async fn receive(mut parts: Streaming<SnapshotResponse>) -> Result<Vec<u8>, Stat
 }
 
 #[tokio::test]
+async fn a_backup_that_its_leader_does_not_confirm_fails_for_good() {
+    let served = Served::start(ROOMY).await;
+    served.fake.fail(crate::error::Error::TimedOut);
+    let refused = receive(snapshot(&served).await.expect("begun")).await.expect_err("D8");
+    assert_eq!(refused.code(), tonic::Code::FailedPrecondition, "etcd's client would try again");
+}
+
+#[tokio::test]
 async fn a_backup_holds_what_was_there_while_writes_go_on() {
     let served = Served::start(ROOMY).await;
     for number in 0..40 {
@@ -57,7 +65,9 @@ async fn a_backup_holds_what_was_there_while_writes_go_on() {
     let parts = snapshot(&served).await.expect("served");
     put(&served, "later".to_owned(), Vec::new()).await;
     let file = receive(parts).await.expect("all of it");
-    let store = backup::read(&&file[..], Checksum::Required).expect("a backup").store;
+    let store = backup::read(&&file[..], Checksum::Required, UsersPolicy::RefuseEnabled)
+        .expect("a backup")
+        .store;
     assert!((revision..=revision + 1).contains(&store.revision()), "{}", store.revision());
     let all = RangeRequest { key: "key".into(), range_end: "l".into(), ..Default::default() };
     let expected = served.fake.kv().range(&all).expect("the latest").kvs;
@@ -110,8 +120,12 @@ async fn so_many_backups_are_sent_at_once_and_no_more() {
 async fn a_backup_that_cannot_be_kept_says_why() {
     let served = Served::start(ROOMY).await;
     std::fs::remove_dir(served.data_dir.path()).expect("empty");
-    let parts = snapshot(&served).await.expect("begun");
-    let error = receive(parts).await.expect_err("there is no directory");
+    receive(snapshot(&served).await.expect("begun")).await.expect("S11: it is kept elsewhere");
+
+    std::fs::write(served.data_dir.path(), "").expect("a file in its place");
+    let refused = receive(snapshot(&served).await.expect("begun")).await;
+    std::fs::remove_file(served.data_dir.path()).expect("written");
+    let error = refused.expect_err("there is no directory");
     assert_eq!(error.code(), Code::Internal);
     assert!(error.message().starts_with("oarlock: cannot keep a backup in the data"), "{error}");
 }

@@ -139,7 +139,7 @@ async fn stalled_uploads_stay_within_the_budget_and_keep_nobody_out() {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(BOUND, large_put).await.expect("S6: stalled uploads keep a sound one out");
+    timeout(BOUND, large_put).await.expect("S6: stalled uploads keep a healthy one out");
 
     let (answer, mut first) = stalled.swap_remove(0);
     first.send_data(large.slice(large.len() - 1..), true).expect("the connection lives");

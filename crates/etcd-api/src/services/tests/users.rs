@@ -188,6 +188,36 @@ async fn a_member_catches_up_before_it_refuses_a_caller() {
     guarded.during_round(kv.put(put()), guarded.grant()).await.expect("the grant was acknowledged");
 }
 
+#[tokio::test]
+async fn a_member_that_cannot_catch_up_denies_no_write_and_no_linearizable_read() {
+    let guarded = Guarded::start().await;
+    let mut kv = guarded.served.kv();
+    let fake = &guarded.served.fake;
+    guarded.revoke().await;
+    let proposals = fake.proposals();
+    let _never_confirmed = fake.0.reading.lock().await;
+
+    for has_leader in [true, false] {
+        if !has_leader {
+            fake.0.vitals.lock().leader = 0;
+        }
+        let read = |serializable| {
+            guarded.request(RangeRequest { key: "a".into(), serializable, ..Default::default() })
+        };
+        let put = guarded.request(PutRequest { key: "a".into(), ..Default::default() });
+
+        let code = |status: tonic::Status| status.code();
+        assert_eq!(kv.put(put).await.map(drop).map_err(code), Err(Code::Unavailable), "U12");
+        assert_eq!(
+            kv.range(read(false)).await.map(drop).map_err(code),
+            Err(Code::Unavailable),
+            "U12"
+        );
+        assert_denied(kv.range(read(true)).await, "a serializable read is judged by this member");
+    }
+    assert_eq!(fake.proposals(), proposals);
+}
+
 /// No request is open by default (U3).
 #[tokio::test]
 async fn the_leader_judges_a_renewal_that_a_follower_has_admitted() {

@@ -166,6 +166,7 @@ async fn large_responses_come_in_parts_if_the_client_wants_them() {
     let (key, range_end) = ("\0".into(), "\0".into());
     let all = DeleteRangeRequest { key, range_end, prev_kv: false };
     served.kv().delete_range(all).await.expect("served");
+
     let (mut events, mut parts) = (Vec::new(), 0);
     loop {
         let part = watcher.next().await.expect("open");
@@ -225,6 +226,7 @@ async fn an_event_waits_for_no_timer() {
     let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
     session.receive(RequestUnion::CreateRequest(create).into()).await.expect("admitted");
     assert!(session.next().await.expect("the answer").created);
+
     let begun = tokio::time::Instant::now();
     for _ in 0..ROUNDS {
         // The stream is waiting when the key changes.
@@ -245,6 +247,7 @@ async fn every_watcher_gets_long_values_whole() {
         watcher.create(WatchCreateRequest { prev_kv: true, ..Default::default() }).await;
         watchers.push(watcher);
     }
+
     let mut previous = None;
     for len in [100_000, 70_000, 10, 200_000] {
         let value = Bytes::from(vec![len as u8; len]);

@@ -57,6 +57,7 @@ pub enum JwtError {
         /// The file.
         path: PathBuf,
         /// The system's error.
+        #[source]
         cause: io::Error,
     },
     /// A file has no key for the method.

@@ -173,6 +173,7 @@ fn a_refused_token_has_its_cause() {
         signed("HS256", key, &claims)
     };
     let critical = encode(&json!({ "alg": "HS256", "crit": ["x"] }), &valid_claims(), key);
+
     for (token, cause) in [
         ("AAAAAAAAAAAAAAAA.1".to_owned(), TokenFault::NoJwt),
         (signed("HS384", key, &valid_claims()), TokenFault::OtherMethod),

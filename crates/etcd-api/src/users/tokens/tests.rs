@@ -66,6 +66,23 @@ async fn a_replay_revives_no_token() {
 }
 
 #[test]
+fn a_login_from_the_future_counts_only_once_the_member_has_caught_up() {
+    let (users, ada) = users();
+    let tokens = Tokens::new(TokenKind::Simple { ttl: TTL }, 10);
+    let in_an_hour = unix_time().as_secs() + 3600;
+
+    tokens.logged_in(11, &ada, hash(TOKEN), in_an_hour);
+    assert!(
+        tokens.identify(TOKEN, &users).is_err(),
+        "U7: a clock that is behind revives the token"
+    );
+
+    tokens.end_catch_up();
+    tokens.logged_in(12, &ada, hash(TOKEN), in_an_hour);
+    assert_eq!(tokens.identify(TOKEN, &users), Ok(ada));
+}
+
+#[test]
 fn a_simple_token_ends_with_its_password_and_outlives_other_changes() {
     let (user, password) = (|| "ada".to_owned(), PasswordHash::new(b"new"));
     for (changes, is_valid) in [

@@ -14,10 +14,12 @@ use std::{
 use clap::{Arg, Command};
 
 use super::{
+    demand::is_demand,
     etcd_flags, go,
     settings::{Setting, Source, has_name, own_flag},
 };
 
+mod pasted;
 mod yaml;
 use yaml::{Cause, Entry, Fault, MAX_BYTES, Node};
 
@@ -71,14 +73,20 @@ enum FileError {
     Content(PathBuf, Fault),
 }
 
-/// The settings in the file at `path`, and warnings about its keys.
+/// What a file says.
+pub(super) struct Content {
+    pub(super) settings: Vec<Setting>,
+    /// Warnings about its keys.
+    pub(super) warnings: Vec<String>,
+    /// The first key that demands client certificates, also one that has no effect where it stands.
+    pub(super) demand: Option<String>,
+}
+
+/// Reads the file at `path`.
 ///
 /// # Errors
 /// The file cannot be read or is beyond a limit, or a line of it is wrong.
-pub(super) fn read(
-    command: &Command,
-    path: &Path,
-) -> Result<(Vec<Setting>, Vec<String>), impl Error + use<>> {
+pub(super) fn read(command: &Command, path: &Path) -> Result<Content, impl Error + use<>> {
     let mut bytes = Vec::new();
     let read =
         File::open(path).and_then(|file| file.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes));
@@ -90,14 +98,28 @@ pub(super) fn read(
 
     let mut file =
         Translation { command, path, settings: Vec::new(), count: 0, warnings: Vec::new() };
-    yaml::entries(&bytes)
-        .and_then(|entries| entries.iter().try_for_each(|entry| file.top(entry)))
-        .map_err(|fault| FileError::Content(path.into(), fault))?;
+    let wrong = |fault| FileError::Content(path.into(), fault);
+    let entries = yaml::entries(&bytes).map_err(wrong)?;
+    entries.iter().try_for_each(|entry| file.top(entry)).map_err(wrong)?;
 
     if file.settings.is_empty() {
         file.warnings.push(format!("{} has no setting, so all are defaults", path.display()));
     }
-    Ok((file.settings, file.warnings))
+    let demand = find_demand(&entries)
+        .map(|Entry { key, line, .. }| format!("{key} ({}, line {line})", path.display()));
+    Ok(Content { settings: file.settings, warnings: file.warnings, demand })
+}
+
+/// The first demand for client certificates at any depth, but for the section of the peers, however that is spelled.
+fn find_demand(entries: &[Entry]) -> Option<&Entry> {
+    entries.iter().find_map(|entry| match &entry.value {
+        Node::Map(_) if entry.key.starts_with("peer") => None,
+        Node::Map(inner) => find_demand(inner),
+        _ => {
+            let value = text(entry).unwrap_or_else(|fault| fault.to_string()); // an unreadable value is not empty
+            is_demand(&entry.key, &boolean(&value)).then_some(entry)
+        }
+    })
 }
 
 struct Translation<'a> {
@@ -138,7 +160,7 @@ impl Translation<'_> {
         let entries = match &entry.value {
             Node::Null => return Ok(()),
             Node::Map(entries) => entries,
-            _ => return Err(shape(entry, "indented keys")),
+            other => return Err(other.fault_or(shape(entry, "indented keys"))),
         };
 
         for entry in entries {
@@ -257,7 +279,7 @@ fn scalar(node: &Node, entry: &Entry) -> Result<String, Fault> {
     match node {
         Node::Null => Ok(String::new()),
         Node::Text(text) => Ok(text.trim_end_matches('\n').to_owned()),
-        _ => Err(shape(entry, "a value or a list of values")),
+        other => Err(other.fault_or(shape(entry, "a value or a list of values"))),
     }
 }
 

@@ -28,6 +28,7 @@ fn a_file_is_read_as_editors_save_it() {
     let texts = [
         plain.to_owned(),
         format!("\u{feff}{}", plain.replace('\n', "\r\n")),
+        format!("# gr\u{fffd}\u{fffd}e\n{plain}"),
         plain.replace('\n', "\r"),
         format!("---\n# a comment\n{plain}---\n"),
         plain.replace("snapshot-count: 1000", "Snapshot-Count: \"1000\""),
@@ -36,6 +37,7 @@ fn a_file_is_read_as_editors_save_it() {
         "{\"name\":\"m\u{fc}\",\"pre-vote\":false,\"snapshot-count\":1000,\"corrupt-check-time\":3.6e12}".to_owned(),
     ];
     let files = texts.map(String::into_bytes).into_iter();
+
     for bytes in files.chain([utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]) {
         let shown = String::from_utf8_lossy(&bytes);
         let Parsed { cli, warnings, .. } = beside(&bytes, "", &[]).expect(&shown);
@@ -63,10 +65,12 @@ self-signed-cert-validity: 0
 experimental-snapshot-catch-up-entries: 7
 listen-client-urls: http://127.0.0.1:1
 ";
+
     let parsed = parse(text).expect("valid");
     let (flags, tls) = (&parsed.cli.serve, &parsed.cli.serve.tls);
     let files =
         [&tls.cert_file, &tls.peer_cert_file, &tls.peer_key_file, &tls.peer_cert_allowed_cn];
+
     assert_eq!(files.map(Option::as_deref), ["c", "p", "k", "a,b"].map(Some));
     assert!(tls.client_cert_auth);
     assert!(tls.peer_client_cert_auth);
@@ -110,6 +114,18 @@ fn an_error_names_line_and_cause() {
 }
 
 #[test]
+fn damaged_utf_16_is_refused_with_its_line() {
+    let text = "\u{feff}name: a\n\ndata-dir: d".encode_utf16();
+    let whole: Vec<u8> = text.flat_map(u16::to_le_bytes).collect();
+    let half_a_pair = [&whole[..], &0xd800_u16.to_le_bytes(), b"e\0"].concat();
+
+    for bytes in [&whole[..whole.len() - 1], &half_a_pair] {
+        let error = beside(bytes, "", &[]).expect_err("damaged");
+        assert!(error.contains("line 3: this is neither UTF-8"), "{error}");
+    }
+}
+
+#[test]
 fn a_contradiction_names_the_lines_of_its_keys() {
     let parsed = parse("name: a\nelection-timeout: 100").expect("each value is valid");
     let message = parsed.config().expect_err("too short").message;
@@ -146,4 +162,78 @@ fn a_dry_run_stays_one_beside_a_file() {
     let parsed = beside(b"force-new-cluster: true", "--dry-run", &[]).expect("valid");
     let force = parsed.config().expect("valid").force_new.expect("ordered");
     assert!(force.dry_run, "the rescue would be carried out");
+}
+
+#[test]
+fn a_pasted_character_that_would_change_a_setting_is_refused_with_its_line() {
+    for (text, expected) in [
+        ("name:\u{a0}m1\n\n# a comment\ndata-dir: d\n", "line 1: this line has a no-break space"),
+        ("name: m1\ndata-dir:\u{a0}d", "line 2: this line has a no-break space"),
+        ("name: m1\ndata-dir: d\u{a0}\n", "line 2: this line has a no-break space"),
+        ("name: \"m1\"\u{202f}\n", "line 1: this line has a no-break space (U+202F)"),
+        ("socket-options:\n\u{a0}\u{a0}reuse-port: no\n", "line 2: this line has a no-break space"),
+        ("initial-cluster: >\n  a=b,\n  \u{a0}c=d\n", "line 3: this line has a no-break space"),
+        ("name: m1\ncors: [a, \u{201c}b\u{201d}]\n", "line 2: this line has the typographic quote"),
+        ("name: \u{2019}m1\u{2019}\n", "line 1: this line has the typographic quote"),
+        ("{\u{201c}name\u{201d}: \"m1\"}", "line 1: this line has the typographic quote"),
+        ("name: \u{201e}a: b\u{201c}\n", "line 1: this line has the typographic quote"),
+    ] {
+        let error = parse(text).expect_err(text);
+        assert!(error.contains(expected), "{text:?}: {error}");
+    }
+
+    for (text, name) in [
+        ("# \u{201c}a\u{a0}comment\u{201d}\nname: m1 # \u{a0}\n", "m1"),
+        ("name: \"\u{201c}m\u{a0}1\"\n", "\u{201c}m\u{a0}1"),
+        ("name: 'm\u{a0}1'\n", "m\u{a0}1"),
+        ("name: o\u{2019}clock\n", "o\u{2019}clock"),
+        ("note: no\u{a0}setting\nname: m1\n", "m1"),
+    ] {
+        assert_eq!(parse(text).expect(text).cli.serve.name, name);
+    }
+}
+
+#[test]
+fn a_demand_for_client_certificates_is_in_force_or_refused() {
+    const HTTPS: &str = "listen-client-urls: https://127.0.0.1:1\n";
+    const OWN: &str = "client-transport-security:\n  cert-file: c\n  key-file: k\n";
+    const PEERS: &str = "peer-transport-security: \
+        {cert-file: c, key-file: k, trusted-ca-file: ca, client-cert-auth: yes}\n";
+    let check = |text: &str, line, env| {
+        let parsed = beside(text.as_bytes(), line, env).expect(text);
+        parsed.config().map(drop).map_err(|error| error.message)
+    };
+
+    for (text, line, env) in [
+        (format!("{HTTPS}{OWN}trusted-ca-file: ca\n"), "", &[][..]),
+        (format!("{HTTPS}{OWN}client-cert-auth: yes\n"), "", &[]),
+        (format!("{HTTPS}{OWN}  trusted_ca_file: ca\n"), "", &[]),
+        (format!("{HTTPS}{OWN}client-security:\n  allowed-cn: [a]\n"), "", &[]),
+        (format!("{HTTPS}{OWN}"), "--trusted-ca-file=ca", &[]),
+        (format!("{HTTPS}{OWN}"), "", &[("ETCD_CLIENT_CERT_AUTH", "true")]),
+        (format!("{OWN}  trusted-ca-file: ca\n"), "", &[]),
+        (
+            format!("listen-metrics-urls: https://127.0.0.1:1\n{OWN}  trusted-ca-file: ca\n"),
+            "",
+            &[],
+        ),
+    ] {
+        let error = check(&text, line, env).expect_err(&text);
+        assert!(error.contains("demands client certificates"), "C11: {text}: {error}");
+    }
+
+    for (text, line) in [
+        (format!("{HTTPS}{OWN}  trusted-ca-file: ca\nclient-cert-auth: true\n"), ""),
+        (
+            format!(
+                "listen-client-urls: http://127.0.0.1:1,https://127.0.0.1:1\n{OWN}  trusted-ca-file: ca\n"
+            ),
+            "",
+        ),
+        (format!("{OWN}  client-cert-auth: false\n  trusted-ca-file:\ntrusted-ca-file: ''\n"), ""),
+        (OWN.to_owned(), "--client-cert-auth --client-cert-auth=false"),
+        (PEERS.to_owned(), ""),
+    ] {
+        assert_eq!(check(&text, line, &[]), Ok(()), "{text}");
+    }
 }

@@ -4,6 +4,8 @@ use std::collections::{HashMap, HashSet};
 
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 
+use super::pasted::{Pasted, retyped};
+
 /// The largest file in bytes, and the most that its aliases may expand it to. etcd's sample has 5 KiB.
 pub(super) const MAX_BYTES: usize = 1 << 20;
 /// The deepest nesting of mappings and lists. etcd's keys need four levels.
@@ -16,6 +18,8 @@ pub(super) const MAX_SETTINGS: usize = 1000;
 pub(super) enum Node {
     Null,
     Text(String),
+    /// A text without quotes that has this character, in this line. No setting may use it.
+    Pasted(Pasted, usize),
     List(Vec<Self>),
     Map(Vec<Entry>),
 }
@@ -46,6 +50,8 @@ pub(super) enum Cause {
         "this is not valid YAML: indent this line further than its key, also if it only closes a list with `]`"
     )]
     Indentation,
+    #[error(transparent)]
+    Pasted(Pasted),
     #[error("more than {MAX_DEPTH} levels are nested")]
     TooDeep,
     #[error("aliases expand the file beyond {MAX_BYTES} bytes")]
@@ -65,8 +71,28 @@ pub(super) enum Cause {
 /// The keys at the top of the file.
 pub(super) fn entries(bytes: &[u8]) -> Result<Vec<Entry>, Fault> {
     let text = decode(bytes)?;
-    let parser = Parser::new_from_str(&text);
-    let mut reader = Reader { parser, anchors: HashMap::new(), size: 0, line: 1 };
+    parse(&text).map_err(|fault| pasted_cause(&text, &fault).unwrap_or(fault))
+}
+
+/// The pasted character to blame for a `fault` of the syntax, if the text is valid without such characters.
+fn pasted_cause(text: &str, fault: &Fault) -> Option<Fault> {
+    if matches!(fault.cause, Cause::Pasted(_)) || parse(&retyped(text)).is_err() {
+        return None;
+    }
+
+    // The parser may notice the fault only at the next key.
+    let lines = (1..=fault.line).zip(text.lines());
+    let found = lines.filter_map(|(line, text)| {
+        let before_comment = text.split('#').next()?;
+        Some(Fault { line, cause: Cause::Pasted(Pasted::find(before_comment)?) })
+    });
+    found.last()
+}
+
+fn parse(text: &str) -> Result<Vec<Entry>, Fault> {
+    let parser = Parser::new_from_str(text);
+    let mut reader =
+        Reader { lines: text.lines().collect(), parser, anchors: HashMap::new(), size: 0, line: 1 };
 
     let mut top = None;
     loop {
@@ -81,40 +107,27 @@ pub(super) fn entries(bytes: &[u8]) -> Result<Vec<Entry>, Fault> {
             Node::Null => {}
             _ if top.is_some() => return Err(Fault { line, cause: Cause::SecondDocument }),
             Node::Map(entries) => top = Some(entries),
-            _ => return Err(Fault { line, cause: Cause::NoKey }),
+            other => return Err(other.fault_or(Fault { line, cause: Cause::NoKey })),
         }
     }
 }
 
 /// Decodes UTF-8, or the UTF-16 that PowerShell writes.
 fn decode(bytes: &[u8]) -> Result<String, Fault> {
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes).ok_or(0),
-        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes).ok_or(0),
-        _ => str::from_utf8(bytes).map(str::to_owned).map_err(|error| error.valid_up_to()),
-    };
-    let text = text.map_err(|valid| encoding_fault(&bytes[..valid]))?;
+    let (text, _, is_damaged) = encoding_rs::UTF_8.decode(bytes);
 
     // The parser would take a zero for the end of the file.
-    match text.split_once('\0') {
-        Some((before, _)) => Err(encoding_fault(before.as_bytes())),
+    let is_fault = |c| c == '\0' || (is_damaged && c == char::REPLACEMENT_CHARACTER);
+    match text.split_once(is_fault) {
+        Some((before, _)) => {
+            Err(Fault { line: before.split('\n').count(), cause: Cause::Encoding })
+        }
         None => Ok(text.trim_start_matches('\u{feff}').to_owned()),
     }
 }
 
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let (pairs, []) = bytes.as_chunks() else { return None };
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    String::from_utf16(&units).ok()
-}
-
-/// The fault of a file that cannot be decoded beyond the bytes `before`.
-fn encoding_fault(before: &[u8]) -> Fault {
-    let line = before.split(|byte| *byte == b'\n').count();
-    Fault { line, cause: Cause::Encoding }
-}
-
 struct Reader<'a> {
+    lines: Vec<&'a str>,
     parser: Parser<'a, StrInput<'a>>,
     /// The node of each anchor, and its part of `size`.
     anchors: HashMap<usize, (Node, usize)>,
@@ -155,9 +168,7 @@ impl<'a> Reader<'a> {
         let (node, anchor) = match event {
             Event::Scalar(text, style, anchor, _) => {
                 self.grow(text.len())?;
-                let is_null = style == ScalarStyle::Plain
-                    && ["", "~", "null", "Null", "NULL"].contains(&&*text);
-                (if is_null { Node::Null } else { Node::Text(text.into_owned()) }, anchor)
+                (self.scalar(text.into_owned(), style), anchor)
             }
             Event::Alias(anchor) => {
                 // An anchor that is not complete contains itself.
@@ -177,6 +188,20 @@ impl<'a> Reader<'a> {
             self.anchors.insert(anchor, (node.clone(), self.size - before));
         }
         Ok(node)
+    }
+
+    fn scalar(&self, text: String, style: ScalarStyle) -> Node {
+        if style == ScalarStyle::Plain && ["", "~", "null", "Null", "NULL"].contains(&&*text) {
+            return Node::Null;
+        }
+
+        let is_quoted = matches!(style, ScalarStyle::SingleQuoted | ScalarStyle::DoubleQuoted);
+        let Some(pasted) = Pasted::find(&text).filter(|_| !is_quoted) else {
+            return Node::Text(text);
+        };
+        let mut own_lines = self.lines.iter().skip(self.line.saturating_sub(1));
+        let offset = own_lines.position(|line| line.contains(pasted.character()));
+        Node::Pasted(pasted, self.line + offset.unwrap_or(0))
     }
 
     fn list(&mut self, depth: usize) -> Result<Node, Fault> {
@@ -199,8 +224,9 @@ impl<'a> Reader<'a> {
             }
 
             let line = self.line;
-            let Node::Text(key) = self.node(event, depth)? else {
-                return Err(Fault { line, cause: Cause::NoKey });
+            let key = match self.node(event, depth)? {
+                Node::Text(key) => key,
+                other => return Err(other.fault_or(Fault { line, cause: Cause::NoKey })),
             };
 
             let event = self.next()?;
@@ -222,9 +248,17 @@ impl<'a> Reader<'a> {
 }
 
 impl Node {
+    /// The fault of this node in a place where it does not fit: a pasted character, or else `other`.
+    pub(super) fn fault_or(&self, other: Fault) -> Fault {
+        match *self {
+            Self::Pasted(pasted, line) => Fault { line, cause: Cause::Pasted(pasted) },
+            _ => other,
+        }
+    }
+
     fn depth(&self) -> usize {
         match self {
-            Self::Null | Self::Text(_) => 0,
+            Self::Null | Self::Text(_) | Self::Pasted(..) => 0,
             Self::List(items) => 1 + items.iter().map(Self::depth).max().unwrap_or(0),
             Self::Map(entries) => {
                 1 + entries.iter().map(|entry| entry.value.depth()).max().unwrap_or(0)

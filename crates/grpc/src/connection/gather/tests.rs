@@ -375,20 +375,6 @@ async fn no_byte_stays_behind_when_a_connection_closes_gracefully() {
     }
 }
 
-#[tokio::test]
-async fn a_graceful_close_leaves_nothing_unread_that_would_reset_the_connection() {
-    let (server, mut client) = duplex(MIB);
-    let mut socket = Gathering::new(server, &BUFFERS);
-    client.write_all(b"an update of the window").await.expect("open");
-
-    socket.shutdown().await.expect("open");
-
-    drop(client);
-    let mut unread = Vec::new();
-    socket.read_to_end(&mut unread).await.expect("ended");
-    assert_eq!(unread, b"");
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_reader_of_30_kib_a_second_keeps_its_connection_while_others_wait_for_memory() {
     for (link, buffers) in

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use assert_matches::assert_matches;
-use oarlock_host::raftnode::LogStore;
 use oarlock_host::raftnode::membership::Change;
+use oarlock_host::raftnode::storage::LogStore;
 use oarlock_host::raftnode::wal::testing::{SimDisk, Unsynced};
 use oarlock_host::{Error, Obstacle, RescuePlan, host_of};
 
@@ -19,7 +19,7 @@ pub(super) fn backup(keys: &[u64]) -> Shard {
 /// Starts `hosts` hosts, with group 1 on the first `voters` of them.
 pub(super) fn site(hosts: u32, voters: u32) -> Site {
     let mut site = Site::new(hosts, 1);
-    site.found(1, &Vec::from_iter(1..=voters), &backup(&[]));
+    site.bootstrap(1, &Vec::from_iter(1..=voters), &backup(&[]));
     site.steps(10);
     site
 }
@@ -197,7 +197,7 @@ fn a_host_that_was_added_after_a_rescue_refuses_the_lost_ones_too() {
 #[test]
 fn a_joint_configuration_needs_a_majority_of_both_halves() {
     let mut site = site(3, 3);
-    site.found(2, &[1], &Shard { range: 100..200, keys: BTreeSet::new() });
+    site.bootstrap(2, &[1], &Shard { range: 100..200, keys: BTreeSet::new() });
     lead(&mut site, 1);
     let leader = site.leader(1).expect("it has one");
     site.steps(200); // removals wait until the members have been connected for a while
@@ -210,7 +210,7 @@ fn a_joint_configuration_needs_a_majority_of_both_halves() {
 #[test]
 fn an_empty_survivor_is_refused_by_name_and_other_groups_are_rescued() {
     let mut site = site(3, 2);
-    site.found(2, &[1, 2, 3], &Shard { range: 100..200, keys: BTreeSet::new() });
+    site.bootstrap(2, &[1, 2, 3], &Shard { range: 100..200, keys: BTreeSet::new() });
     site.partition(&[3]);
     site.wait(site.host(1).add_member(1, 3).expect("it runs")).expect("both voters run");
     site.stalled.extend([1, 2]); // so that they take no snapshot for the new member
@@ -334,6 +334,7 @@ fn a_newer_copy_of_a_child_supersedes_the_child_forked_by_a_rescued_parent() {
     interrupt(&mut site, |it| it.node(1, 1).is_some() && it.node(3, 2).is_some());
     site.stalled.clear();
     site.until("it has split", |it| it.host(1).groups() == [1, 2]);
+
     assert!(site.is_held(1, 2), "a second child runs (H19)");
     site.rescue(1).expect("both answer");
     assert_eq!((keys(&site, 1), site.voters(2)), (vec![57], [1, 3].into()));
@@ -359,13 +360,16 @@ fn a_child_that_is_split_off_after_its_rescue_elsewhere_is_replaced() {
     site.stalled.insert(2);
     site.command(1, 1, &[50, 2]);
     site.command(1, 2, &[57]);
+
     for member in [4, 5] {
         let parent = site.node(1, 1).expect("it runs");
         site.wait(parent.change_members(Change::Remove(member))).expect("all run");
     }
+
     site.lose(&[3, 4, 5]);
     let plan = site.plan(1).expect("both answer");
     assert_eq!(winners(&plan), [(2, 1)]);
+
     let call = site.host(1).rescue(&plan, TIMEOUT);
     site.until("the child is rescued", |it| it.voters(2) == [1].into());
     site.stalled.clear();
@@ -417,11 +421,13 @@ fn hosts_with_empty_directories_bootstrap_nothing_during_a_restore() {
         |site: &Site, host| matches!(site.host(host).create(1, 1..=3), Err(Error::Restoring));
     site.start(2);
     assert!(is_refused(&site, 2), "with the setting (H19)");
+
     site.start(1);
     let name = site.restore.take();
     site.start(3);
     site.until("it has probed", |it| it.host(3).status().linked == [1, 2]);
     assert!(is_refused(&site, 3), "without the setting (H19)");
+
     site.rescue(1).expect("all answer");
     assert_eq!(site.voters(1), [1, 2, 3].into());
     site.restore = name;
@@ -456,6 +462,7 @@ fn a_survivor_that_was_removed_keeps_its_data_until_the_rescued_one_leads() {
     site.steps(200); // removals wait until the members have been connected for a while
     site.stop(2);
     let leader = site.leader(1).expect("it has one");
+
     site.wait(leader.change_members(Change::Remove(2))).expect("a majority runs");
     site.command(1, 1, &[7]);
     for host in 1..=4 {
@@ -467,10 +474,12 @@ fn a_survivor_that_was_removed_keeps_its_data_until_the_rescued_one_leads() {
         site.start(host);
     }
     let plan = site.plan(2).expect("both answer");
+
     site.stalled.insert(1);
     let call = site.host(2).rescue(&plan, TIMEOUT);
     site.until("it is forced", |it| it.node(1, 1).is_some());
     assert!(site.is_held(2, 1), "(H18)");
+
     site.stalled.clear();
     site.wait(call).expect("both answer");
     assert_eq!((site.host(2).groups(), site.voters(1)), (vec![], [1].into()));
@@ -486,6 +495,7 @@ fn a_removed_member_with_entries_left_to_apply_is_refused_by_name() {
     site.host(1).remove(1).expect("it exists");
     let refused = [(1, Obstacle::Leaving { host: 1 })];
     assert_eq!(site.plan(1).expect("it survives").refused, refused, "(H18)");
+
     site.restore = Some("first".into());
     site.start(1);
     site.steps(200);
@@ -534,7 +544,7 @@ fn a_rescue_of_many_groups_batches_its_messages_and_syncs() {
 /// on, and the others are lost before they have split.
 fn a_paused_survivor(voters: u32) -> Site {
     let (mut site, others) = (site(voters, voters), Vec::from_iter(3..=voters));
-    site.found(8, &[1], &Shard { range: 200..300, keys: [].into() });
+    site.bootstrap(8, &[1], &Shard { range: 200..300, keys: [].into() });
     site.command(1, 8, &[250, 9]);
     site.host(1).remove(9).expect("it exists");
     site.until("it is destroyed", |it| it.host(1).status().removals == 0);

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use assert_matches::assert_matches;
 use oarlock_host::Error;
-use oarlock_host::raftnode::LogStore;
+use oarlock_host::raftnode::storage::LogStore;
 use oarlock_host::raftnode::wal::testing::Unsynced;
 
 use super::shards::CREATED;
@@ -62,7 +62,7 @@ fn journal(site: &Site) -> (u64, u64) {
 }
 
 #[test]
-fn the_journal_keeps_one_fact_of_a_deleted_group_whenever_the_power_is_cut() {
+fn the_journal_keeps_one_journal_entry_of_a_deleted_group_whenever_the_power_is_cut() {
     const GROUPS: u64 = 200;
     let mut site = Site::new(1, 1);
     for (round, first) in (CREATED..CREATED + GROUPS).step_by(20).enumerate() {
@@ -74,7 +74,7 @@ fn the_journal_keeps_one_fact_of_a_deleted_group_whenever_the_power_is_cut() {
     }
     site.steps(25);
     let (first_index, bytes) = journal(&site);
-    // A deletion takes 29 bytes, and the journal grows by an eighth and by 256 facts before it is compacted.
+    // A deletion takes 29 bytes, and the journal grows by an eighth and by 256 journal entries before it is compacted.
     assert!(first_index > 1 && bytes < (GROUPS * 9 / 8 + 256) * 29 * 2, "{bytes} bytes (H27)");
     let is_deleted = |group| matches!(site.host(1).create(group, [1]), Err(Error::Removed { .. }));
     assert!((CREATED..CREATED + GROUPS).all(is_deleted));
@@ -103,8 +103,8 @@ fn a_restart_repeats_deletions_only_to_the_host_that_was_away() {
     site.host(1).create(1, [1]).expect("it syncs the journal");
     site.start(1);
     site.steps(100);
-    let rows = site.host(1).status().rows_sent;
-    assert!(rows < 100, "{rows} rows (H27)");
+    let messages = site.host(1).status().rows_sent;
+    assert!(messages < 100, "{messages} messages (H27)");
     site.start(3);
     assert!(site.within(100, |it| it.host(3).status().rows_sent > 100), "it confirms none (H15)");
 }

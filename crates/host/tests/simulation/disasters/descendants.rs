@@ -120,6 +120,7 @@ fn survivors_are_replaced_one_at_a_time_and_a_second_rescue_waits_for_them() {
     let call = site.host(1).rescue(&plan, TIMEOUT);
     let copies =
         |site: &Site| (1..=3).filter(|it| site.is_held(*it, 1) || keys(site, *it) == [7]).count();
+
     let mut has_retired = BTreeSet::new();
     while has_retired.len() < 2 {
         site.step();
@@ -133,7 +134,7 @@ fn survivors_are_replaced_one_at_a_time_and_a_second_rescue_waits_for_them() {
 #[test]
 fn a_refused_group_does_not_block_other_groups_from_rejoining() {
     let mut site = site(3, 3);
-    site.found(2, &[1], &Shard { range: 100..200, keys: BTreeSet::new() });
+    site.bootstrap(2, &[1], &Shard { range: 100..200, keys: BTreeSet::new() });
     site.damage.lock().insert((1, 2));
     site.restore = Some("first".into());
     for host in 1..=3 {
@@ -165,7 +166,7 @@ fn a_group_whose_majority_needs_a_member_that_is_down_is_refused_by_name() {
 fn a_returning_host_catches_up_on_its_groups_within_ten_election_timeouts() {
     for (seed, generations) in [(1, 2), (2, 7), (3, 24)] {
         let mut site = Site::new(6, seed);
-        site.found(1, &[1, 2, 3], &super::cases::backup(&[]));
+        site.bootstrap(1, &[1, 2, 3], &super::cases::backup(&[]));
         lead(&mut site, 1);
         site.stop(3);
         split_chain(&mut site, generations);

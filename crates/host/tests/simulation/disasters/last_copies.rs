@@ -125,6 +125,7 @@ fn a_voter_that_is_being_replaced_does_not_commit_a_split_in_place_of_its_succes
     let change = leader.request_change(request);
     site.steps(3);
     let split = leader.propose(encode(vec![MIDDLE, CHILD]));
+
     site.steps(3);
     site.stalled.clear();
     site.wait(split).expect("a majority runs");
@@ -174,6 +175,7 @@ fn a_deletion_keeps_failed_members_until_they_have_split() {
         site.damage.lock().insert((host, PARENT));
         site.start(host);
     }
+
     site.until("all are linked", |it| it.host(1).status().linked == [2, 3]);
     delete(&mut site, 1);
     site.steps(LONG);
@@ -183,12 +185,14 @@ fn a_deletion_keeps_failed_members_until_they_have_split() {
         "(H13)"
     );
     assert_eq!(site.host(2).status().down, [PARENT]);
+
     site.lose(&[1]);
     assert_eq!(
         site.plan(2).expect("both answer").refused,
         [(PARENT, Obstacle::Down { host: 2 })],
         "(H18)"
     );
+
     site.damage.lock().clear();
     for host in [2, 3] {
         site.host(host).restart(PARENT).expect("it is kept");
@@ -232,16 +236,19 @@ fn a_rescue_names_and_keeps_a_removed_member_that_has_the_last_copy() {
     let mut site = deleted_by_host_3();
     site.host(3).discard_unapplied(PARENT).expect("it waits");
     site.start(2);
+
     // The rescue of this group records host 1 as lost.
     let mut other = Shard { range: 200..300, keys: [].into() };
     site.host(2).restore(9, [1, 2], 0, &mut other).expect("it is new");
     assert_matches!(site.host(2).discard_unapplied(9), Err(Error::NotRemoved { group: 9 }));
+
     site.steps(LONG);
     let (outcome, refused) = (site.rescue(2), [(PARENT, Obstacle::Leaving { host: 2 })]);
     assert!(
         matches!(&outcome, Err(Error::NotRescued { groups }) if *groups == refused),
         "{outcome:?} (H18)"
     );
+
     site.steps(LONG);
     let [waiting] = &site.host(2).removed_members()[..] else {
         panic!("the last copy is gone (H18)")
@@ -256,7 +263,7 @@ fn a_rescue_names_and_keeps_a_removed_member_that_has_the_last_copy() {
 #[test]
 fn a_removed_member_without_unapplied_entries_stops_waiting_for_hosts_that_are_declared_lost() {
     let mut site = with_key(3, 3);
-    site.found(9, &[1, 2, 3], &Shard { range: 200..300, keys: [].into() });
+    site.bootstrap(9, &[1, 2, 3], &Shard { range: 200..300, keys: [].into() });
     site.lose(&[2, 3]);
     site.host(1).remove(PARENT).expect("it exists");
     site.steps(LONG);
@@ -357,6 +364,7 @@ fn a_voter_without_entries_votes_although_its_group_is_deleted() {
         site.lose(&[1]);
         site.steps(LONG);
         assert_eq!(site.host(3).status().removals, usize::from(has_started), "(H13)");
+
         site.start(2);
         site.until("the grandchild has its key (H13)", |it| {
             assert!(it.node(3, CHILD).is_none(), "the deleted group is back (H15)");
@@ -372,7 +380,7 @@ fn a_voter_without_entries_votes_although_its_group_is_deleted() {
 fn the_deletion_of_a_renamed_child_reaches_a_host_that_has_it_under_its_first_id() {
     let mut site = with_key(3, 3);
     // Another child takes the id on hosts 1 and 2.
-    site.found(8, &[1, 2], &Shard { range: 200..300, keys: [].into() });
+    site.bootstrap(8, &[1, 2], &Shard { range: 200..300, keys: [].into() });
     site.command(1, 8, &[250, CHILD]);
     site.command(1, CHILD, &[251]);
     lead(&mut site, 3);
@@ -384,6 +392,7 @@ fn the_deletion_of_a_renamed_child_reaches_a_host_that_has_it_under_its_first_id
     site.stop(3);
     let [renamed, _] =
         [1, 2].map(|host| site.host(host).rename_child(PARENT).expect("it is paused"));
+
     site.until("it splits", |it| it.node(1, renamed).is_some());
     site.command(1, renamed, &[KEY + 1]);
     site.wait(site.host(1).remove_everywhere(renamed, TIMEOUT)).expect("both run");

@@ -88,9 +88,11 @@ fn a_lost_host_gets_no_member_whether_it_is_listed_or_not() {
             host.restore(7, [1, 2], 0, &mut backup(&[])).map(drop),
             host.add_host(2, &url(2)),
         ];
+
         let is_refused = |it: &Result<(), Error>| matches!(it, Err(Error::LostHost { host: 2 }));
         assert!(outcomes.iter().all(is_refused), "{outcomes:?}");
         assert_eq!(host.groups(), [1]);
+
         drop(host);
         restart_alone(&mut site);
         site.command(1, 1, &[7]);
@@ -114,7 +116,7 @@ fn a_program_can_repeat_its_bootstrap_calls_after_a_rescue() {
 #[test]
 fn a_founder_is_still_invited_when_another_one_is_lost() {
     let mut site = Site::new(3, 1);
-    site.found(1, &[1, 3], &backup(&[]));
+    site.bootstrap(1, &[1, 3], &backup(&[]));
     site.lose(&[3]);
     site.host(1).create(2, 1..=3).expect("no host is recorded as lost");
     let (outcome, refused) = (site.rescue(1), [(2, Obstacle::NotStarted { host: 2 })]);

@@ -25,7 +25,7 @@ use oarlock_host::raftnode::{Applied, Pending, ProposeError};
 use oarlock_host::{Error, host_of};
 
 use self::shards::{Shard, encode};
-use self::site::{PATIENCE, Site, TIMEOUT};
+use self::site::{Site, TIMEOUT, WAIT_TIMEOUT};
 use crate::Seen;
 
 /// The number of keys in each of the first two groups.
@@ -103,7 +103,7 @@ impl Run {
             self.acknowledged.extend(&keys);
             let host = self.any(&hosts);
             self.site.disks[&host].cut_power_after(self.random.u64(..12));
-            self.site.found(group, &hosts, &Shard { range, keys });
+            self.site.bootstrap(group, &hosts, &Shard { range, keys });
         }
         // Backups are not needed at a restart (H16).
         for host in hosts {
@@ -337,7 +337,7 @@ impl Run {
 
     #[track_caller]
     fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
-        for _ in 0..PATIENCE / 4 {
+        for _ in 0..WAIT_TIMEOUT / 4 {
             if holds(self) {
                 return;
             }

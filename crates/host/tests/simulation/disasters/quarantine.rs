@@ -48,6 +48,7 @@ fn a_member_in_quarantine_does_not_count_towards_a_majority() {
         site.until("it has lost entries", |it| is_quarantined(it, 3));
         site.steps(10);
         assert_eq!(site.host(3).status().short_of_copies, [1]);
+
         site.lose(&[2]);
         if restarts {
             site.start(3);
@@ -56,6 +57,7 @@ fn a_member_in_quarantine_does_not_count_towards_a_majority() {
         }
         let refused = site.plan(1).expect("all survivors answer").refused;
         assert_eq!(refused, [(1, Obstacle::Quarantined { host: 3 })], "(H17)");
+
         site.host(3).remove(1).expect("it exists");
         site.rescue(1).expect("nothing is in the way");
         site.command(1, 1, &[9]);

@@ -156,4 +156,8 @@ impl StateMachine for Machine {
         let [start, end, ref keys @ ..] = decode(&bytes)[..] else { return Err("no range".into()) };
         self.set(Shard { range: start..end, keys: keys.iter().copied().collect() })
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use oarlock_host::raftnode::Pending;
+use oarlock_host::raftnode::error::NodeError;
+use oarlock_host::raftnode::status::Role;
 use oarlock_host::raftnode::transport::Identity;
 use oarlock_host::raftnode::wal::testing::{SimDisk, Unsynced};
-use oarlock_host::raftnode::{NodeError, Pending, Role};
 use oarlock_host::{
     Error, Host, HostBuilder, ManualHost, NodeHandle, RescuePlan, group_config, host_of,
 };
@@ -19,8 +21,8 @@ use crate::world::log_options;
 
 pub(super) const STEP: Duration = Duration::from_millis(50);
 /// The timeout of every wait, in steps.
-pub(super) const PATIENCE: u32 = 3000;
-pub(super) const TIMEOUT: Duration = STEP.saturating_mul(PATIENCE / 2);
+pub(super) const WAIT_TIMEOUT: u32 = 3000;
+pub(super) const TIMEOUT: Duration = STEP.saturating_mul(WAIT_TIMEOUT / 2);
 
 pub(super) struct Site {
     now: Duration,
@@ -198,7 +200,7 @@ impl Site {
             process.tick();
         }
 
-        // Exchange messages several times per step, since each step costs ticks and beats.
+        // Exchange messages several times per step, since each step costs ticks and heartbeats.
         for _ in 0..4 {
             self.network.step(self.now, |host| !self.disks[&(host as u32)].is_off());
             let mut has_worked = false;
@@ -251,7 +253,7 @@ impl Site {
 
     #[track_caller]
     pub(super) fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
-        for _ in 0..PATIENCE {
+        for _ in 0..WAIT_TIMEOUT {
             if holds(self) {
                 return;
             }
@@ -278,7 +280,7 @@ impl Site {
     #[track_caller]
     pub(super) fn wait<T, E>(&mut self, pending: Pending<T, E>) -> Result<T, E>
     where
-        E: oarlock_host::raftnode::Abandoned,
+        E: oarlock_host::raftnode::error::Abandoned,
     {
         self.until("a call ends", |_| pending.is_ready());
         pending.wait()
@@ -294,7 +296,7 @@ impl Site {
     }
 
     /// Restores a group on its founders, and waits until they know its history.
-    pub(super) fn found(&mut self, group: u64, founders: &[u32], backup: &Shard) {
+    pub(super) fn bootstrap(&mut self, group: u64, founders: &[u32], backup: &Shard) {
         for &host in founders {
             // After a power cut, the call is repeated.
             while let Err(error) =

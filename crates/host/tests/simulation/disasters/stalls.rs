@@ -96,12 +96,14 @@ fn an_outgoing_voter_stays_until_its_group_has_left_the_joint_configuration() {
         let entered = leader.enter_joint(vec![Change::AddVoter(new), Change::Remove(3)]);
         site.wait(entered).expect("the old voters run");
         site.lose(&[2]);
+
         if restarts {
             site.start(1);
             site.start(3);
         }
         site.steps(LONG);
         assert_eq!(site.host(3).groups(), [PARENT], "the outgoing voter is destroyed (H4)");
+
         site.start(4);
         site.command(1, PARENT, &[7]);
         site.wait(site.node(1, PARENT).expect("it runs").leave_joint()).expect("it has a leader");
@@ -131,6 +133,7 @@ fn a_removed_parent_gets_the_final_proof_from_a_host_outside_its_configuration()
         let mut site = split_without_host_2();
         site.wait(site.host(1).move_member(PARENT, 3, 4, TIMEOUT)).expect("a majority runs");
         site.until("the parent has left host 3", |it| it.host(3).groups() == [CHILD]);
+
         if is_deleted {
             delete(&mut site, 1);
         } else {
@@ -138,6 +141,7 @@ fn a_removed_parent_gets_the_final_proof_from_a_host_outside_its_configuration()
                 site.host(host).remove(PARENT).expect("it exists");
             }
         }
+
         await_removals(&mut site);
         site.lose(&[1]);
         site.start(4);

@@ -172,6 +172,7 @@ fn a_watch_of_untouched_keys_begins_at_a_compacted_deletion() {
         }
         let mut is_canceled =
             |keys| script.run(&format!("watch {keys}; read")).contains("canceled");
+
         for untouched in ["quiet", "absent", "old/x", "a old/", "old0 0"] {
             assert!(!is_canceled(format!("{untouched} from=3003")), "K1: {untouched}");
             assert!(is_canceled(format!("{untouched} from=3002")), "{untouched}");

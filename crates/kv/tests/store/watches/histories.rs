@@ -39,10 +39,10 @@ impl Cluster {
             let keeps = text.contains("ignore_lease: true") || text.contains("ignore_value: true");
             // The model does not know the rules of the lowest level, which differ for transactions and leases.
             let is_known = match &op {
-                Op::Txn(_) => !keeps && self.level != Level::Latest,
+                Op::Txn(_) => !keeps && self.level != Level::NoHistory,
                 Op::DeleteRange(_) => true,
-                Op::Put(put) => put.lease == 0 || self.level != Level::Latest,
-                _ => self.level != Level::Latest,
+                Op::Put(put) => put.lease == 0 || self.level != Level::NoHistory,
+                _ => self.level != Level::NoHistory,
             };
             if is_known {
                 break op;
@@ -331,7 +331,7 @@ fn run(seed: u64, level: Level, commands: usize, clients: usize, watches: usize)
 fn every_client_sees_the_history_once_whatever_happens() {
     let count =
         std::env::var("OARLOCK_HISTORIES").map_or(200, |count| count.parse().expect("a number"));
-    for level in [Level::Latest, Level::History] {
+    for level in [Level::NoHistory, Level::History] {
         let deletions: usize = (0..count).map(|seed| run(seed, level, 100, 3, 0).deletions).sum();
         assert!(deletions as u64 > count, "{deletions} deletions");
     }
@@ -339,7 +339,7 @@ fn every_client_sees_the_history_once_whatever_happens() {
 
 #[test]
 fn a_thousand_watches_see_the_history_once() {
-    for level in [Level::Latest, Level::History] {
+    for level in [Level::NoHistory, Level::History] {
         let responses = run(0, level, 150, 100, 10).responses;
         assert!(responses > 2000, "{responses} responses");
     }

@@ -171,6 +171,7 @@ fn limits_are_refused_and_leave_room_when_watches_end() {
             "0 created @1 | {refused} | 1 created @1 | {refused} | 0 canceled @1 | 2 created @1"
         )
     );
+
     let stream = &mut script.stream;
     stream.refuse("etcdserver: permission denied");
     while stream.has_room() {
@@ -184,7 +185,7 @@ fn limits_are_refused_and_leave_room_when_watches_end() {
 /// In a cluster with members of preview 1, every revision but the latest counts as compacted.
 #[test]
 fn a_store_that_keeps_only_the_latest_revision_is_watched_from_there_on() {
-    let shared = Shared::new(Store::new(Level::Latest), u64::MAX);
+    let shared = Shared::new(Store::new(Level::NoHistory), u64::MAX);
     let mut script = Script::new(0, Settings::default());
     script.stream = shared.watch(Settings::default(), || {});
     script.shared = shared;
@@ -204,7 +205,7 @@ fn a_store_that_keeps_only_the_latest_revision_is_watched_from_there_on() {
     // watch can begin at. The same holds after the level has risen.
     let mut image = Vec::new();
     script.shared.with(|store| store.write_image(0, &mut image)).expect("memory");
-    for level in [Level::Latest, Level::History] {
+    for level in [Level::NoHistory, Level::History] {
         let (mut store, _) = Store::read_image(&mut &image[..]).expect("an image");
         store.raise(level);
         let mut script = Script::new(0, Settings::default());

@@ -64,12 +64,14 @@ fn only_streams_with_something_to_read_are_woken() {
         assert!(stream.next(Default::default()).is_some_and(|response| response.created));
         stream
     };
+
     let mut streams: Vec<_> = (0..1000).map(|number| open(format!("key {number}"), "")).collect();
     streams.push(open("key".to_owned(), "kez"));
     for _ in 0..3 {
         apply(&shared, &Op::Put(put("key 7", "")));
     }
     assert_eq!(woken.load(Ordering::Relaxed), 2, "each once, until it reads");
+
     drop(streams);
     let mut stream = open("key 7".to_owned(), "");
     apply(&shared, &Op::Put(put("key 7", "")));
@@ -79,8 +81,8 @@ fn only_streams_with_something_to_read_are_woken() {
 
 /// Every cluster raises its level moments after its start, when the first clients may watch already.
 #[test]
-fn a_rise_of_the_level_takes_no_change_from_a_watch() {
-    let shared = Shared::new(Store::new(Level::Latest), 1000);
+fn a_level_upgrade_takes_no_change_from_a_watch() {
+    let shared = Shared::new(Store::new(Level::NoHistory), 1000);
     let mut script = Script::new(0, Settings::default());
     script.stream = shared.watch(Settings::default(), || {});
     script.shared = shared;
@@ -150,7 +152,7 @@ fn a_restored_store_repeats_nothing_and_skips_nothing() {
     // Without its history, the watches cannot know what they missed.
     let mut script = Script::new(0, Settings::default());
     script.run("watch a; watch a from=9; put a 1; read");
-    script.shared.replace(ahead(Level::Latest));
+    script.shared.replace(ahead(Level::NoHistory));
     assert_eq!(script.run("read"), "0 canceled compacted 6 @0");
     assert_eq!(script.run("put b 1; put b 1; put b 1; put a 9; read"), "1 @9 a=9");
 }

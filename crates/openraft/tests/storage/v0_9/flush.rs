@@ -16,6 +16,7 @@ async fn appends_are_readable_at_once_and_reported_after_a_shared_sync() -> Test
     let mut log = open(&disk).await?;
     let held = disk.hold_syncs();
     let deadline = Instant::now() + TIMEOUT;
+
     let mut flushes = Vec::new();
     for index in 0..APPENDS {
         let (mut writer, entry) = (log.clone(), entries(1, index..index + 1));
@@ -26,6 +27,7 @@ async fn appends_are_readable_at_once_and_reported_after_a_shared_sync() -> Test
         }
     }
     assert!(flushes.iter().all(|flush| !flush.is_finished()), "reported before the sync");
+
     drop(held);
     for flush in flushes {
         flush.await??;
@@ -54,6 +56,19 @@ async fn a_hole_after_a_truncation_is_refused() -> TestResult {
     log.truncate(log_id(1, 3)).await?;
     log.blocking_append(entries(2, 4..5)).await.expect_err("entry 3 is missing");
     assert_eq!(log.try_get_log_entries(..).await?, entries(1, 0..3));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_repeated_append_removes_no_later_entry() -> TestResult {
+    let mut log = open(&SimDisk::new()).await?;
+    log.blocking_append(entries(1, 0..9)).await?;
+    log.blocking_append(entries(1, 2..4)).await?;
+    assert_eq!(log.try_get_log_entries(..).await?, entries(1, 0..9), "R5");
+
+    let of_next_leader = [entries(1, 0..5), entries(2, 5..6)].concat();
+    log.blocking_append(of_next_leader.clone()).await?;
+    assert_eq!(log.try_get_log_entries(..).await?, of_next_leader);
     Ok(())
 }
 

@@ -7,7 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oarlock_wal::{Options, snapshot};
+use oarlock_openraft::{Json, Options};
+use oarlock_wal::snapshot;
 use openraft_0_9::error::{Infallible, InstallSnapshotError, RPCError, RaftError, Unreachable};
 use openraft_0_9::network::RPCOption;
 use openraft_0_9::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
@@ -29,17 +30,22 @@ impl Node {
     /// Starts the member whose data is in `dir`, or a new one.
     pub(super) async fn start(
         dir: &Path,
-        wal: Options,
+        options: &Options<Json>,
         snapshots: snapshot::Options,
+        is_new: bool,
     ) -> Result<Self, Box<dyn Error>> {
         let machine = StateMachine::open(snapshots, dir.join("snap"))?;
-        let (log, machine) = LogStore::open(wal, dir.join("wal"), machine).await?;
+        let (log, machine) = if is_new {
+            LogStore::create(options, dir.join("wal"), machine).await?
+        } else {
+            LogStore::open_existing(options, dir.join("wal"), machine).await?
+        };
         let config = Arc::new(Config::default().validate()?);
         let raft = Raft::new(NODE_ID, config, NoPeers, log.clone(), machine).await?;
         Ok(Self { raft, log })
     }
 
-    /// Founds a cluster of one at the first start, and waits until this member leads it.
+    /// Bootstraps a cluster of one at the first start, and waits until this member leads it.
     pub(super) async fn lead(&self) -> Result<(), Box<dyn Error>> {
         if !self.raft.is_initialized().await? {
             self.raft.initialize(BTreeSet::from([NODE_ID])).await?;

@@ -11,14 +11,17 @@ mod restart;
 mod suite;
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
+use oarlock_openraft::Error;
 use oarlock_openraft::v0_9::LogStore;
+use oarlock_wal::snapshot;
 use oarlock_wal::testing::SimDisk;
-use openraft_0_9::storage::{RaftLogStorage, RaftLogStorageExt};
+use openraft_0_9::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft_0_9::{Entry, EntryPayload, LogId, Membership, RaftLogReader, Vote};
 
-use crate::{DIR, Put, SEGMENT_SIZE, TestResult, disk_of_the_example, options, put};
+use crate::{DIR, FAR, Put, SEGMENT_SIZE, TestResult, disk_of_the_example, in_json, options, put};
 use machine::{StateMachine, Types};
 
 /// The node id of the leader that proposed the entries of the tests.
@@ -26,9 +29,20 @@ const LEADER: u64 = 2;
 /// The longest wait for an event that must happen.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Opens the log without a state machine.
+/// An empty state machine, whose own snapshots end with it.
+fn empty() -> TestResult<StateMachine> {
+    StateMachine::open(snapshot::Options::new().vfs(Arc::new(SimDisk::new())), "/own")
+}
+
+/// Opens the log in JSON for a state machine that lacks no purged entry, or creates it if it is missing or empty.
 async fn open(disk: &SimDisk) -> TestResult<LogStore<Types>> {
-    Ok(LogStore::open(options(disk), DIR, ()).await?.0.unsafe_purge_without_waiting())
+    let mut ahead = empty()?;
+    ahead.apply(entries(0, FAR..FAR + 1)).await?;
+    let (log, _) = match LogStore::open_existing(&in_json(disk), DIR, ahead).await {
+        Err(Error::LogMissing { .. }) => LogStore::create(&in_json(disk), DIR, empty()?).await?,
+        opened => opened?,
+    };
+    Ok(log.unsafe_purge_without_waiting())
 }
 
 fn log_id(term: u64, index: u64) -> LogId<u64> {

@@ -1,22 +1,16 @@
 //! A member moves in with its log and its snapshot.
 
-use std::sync::Arc;
-
 use assert_matches::assert_matches;
 use oarlock_openraft::Error;
 use oarlock_openraft::v0_9::DiskSnapshots;
-use oarlock_wal::snapshot;
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use openraft_0_9::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft_0_9::{RaftLogReader, RaftSnapshotBuilder, Vote};
 
-use super::{DIR, LogStore, StateMachine, TIMEOUT, TestResult, Types, entries, log_id, open};
-use crate::simulated;
-
-/// An empty state machine, whose own snapshots end with it.
-fn empty() -> TestResult<StateMachine> {
-    StateMachine::open(snapshot::Options::new().vfs(Arc::new(SimDisk::new())), "/own")
-}
+use super::{
+    DIR, LogStore, StateMachine, TIMEOUT, TestResult, Types, empty, entries, log_id, open,
+};
+use crate::{in_json, simulated};
 
 async fn restore(disk: &SimDisk) -> TestResult<DiskSnapshots<StateMachine>> {
     Ok(DiskSnapshots::open(&simulated(&disk.after(Unsynced::Lost)), "/snap", empty()?).await?)
@@ -108,24 +102,15 @@ async fn an_old_copy_of_the_log_is_refused_by_its_vote() -> TestResult {
 }
 
 #[tokio::test]
-async fn a_log_of_the_deprecated_open_owns_its_snapshots_too() -> TestResult {
+async fn an_import_takes_over_the_snapshots_behind_a_watched_machine() -> TestResult {
     let disk = SimDisk::new();
-    let open = async |id| {
-        let machine = DiskSnapshots::open(&simulated(&disk), "/snap", empty()?).await?;
-        let options = crate::options(&disk).log_id(id);
-        TestResult::Ok(LogStore::<Types>::open(options, format!("/{id}"), machine).await?)
-    };
-    let (mut log, mut machine) = open(1).await?;
-    machine.applied_state().await?; // `Raft::new` asks this before it purges or applies anything
-    log.save_vote(&Vote::new(1, 1)).await?;
-    assert!(open(2).await?.1.applied_state().await.is_err(), "R10");
-    log.close().await?;
-    let refusal = open(2).await?.1.applied_state().await.expect_err("R10").to_string();
-    assert!(refusal.contains("belong to another log"), "{refusal}");
+    let machine = DiskSnapshots::open(&simulated(&disk), "/snap", empty()?).await?;
+    let (mut old, mut watched) =
+        LogStore::<Types>::create(&in_json(&disk), "/old", machine).await?;
+    old.save_vote(&Vote::new(1, 1)).await?;
 
-    let (mut old, mut machine) = open(1).await?;
     let new = simulated(&disk).log(crate::options(&disk).log_id(3));
-    LogStore::import(&new, DIR, &mut old, &mut machine).await?;
+    LogStore::import(&new, DIR, &mut old, &mut watched).await?;
     let machine = DiskSnapshots::open(&new, "/snap", empty()?).await?;
     LogStore::<Types>::open_existing(&new, DIR, machine).await?;
     Ok(())

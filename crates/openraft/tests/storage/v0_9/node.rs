@@ -10,7 +10,9 @@ use openraft_0_9::{RaftLogReader, RaftSnapshotBuilder, Snapshot, Vote};
 use tokio::time::timeout;
 
 use super::member::Node;
-use super::{LEADER, StateMachine, TIMEOUT, TestResult, Types, entries, open, options, put};
+use super::{
+    DIR, LEADER, StateMachine, TIMEOUT, TestResult, Types, entries, in_json, open, options, put,
+};
 
 /// The number of entries in a follower's log, and in the snapshot that its leader sends.
 const FOLLOWER_ENTRIES: u64 = 3;
@@ -21,7 +23,8 @@ fn snapshot_options(disk: &SimDisk) -> snapshot::Options {
 }
 
 async fn start(log_disk: &SimDisk, snapshot_disk: &SimDisk) -> TestResult<Node> {
-    Node::start("/data".as_ref(), options(log_disk), snapshot_options(snapshot_disk)).await
+    let is_new = !options(log_disk).exists(DIR)?;
+    Node::start("/data".as_ref(), &in_json(log_disk), snapshot_options(snapshot_disk), is_new).await
 }
 
 async fn start_follower(snapshot_disk: &SimDisk) -> TestResult<Node> {

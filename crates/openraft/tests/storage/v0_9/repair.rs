@@ -1,7 +1,7 @@
 //! The repair of the log keeps what follows the purged entries, and loses no vote silently (W14).
 
 use oarlock_wal::SnapshotMark;
-use oarlock_wal::repair::{ApplyOptions, Weight};
+use oarlock_wal::repair::{ApplyOptions, Severity};
 use oarlock_wal::testing::SimDisk;
 use openraft_0_9::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft_0_9::{RaftLogReader, Vote};
@@ -51,7 +51,7 @@ async fn a_repair_that_takes_the_vote_back_says_so() -> TestResult {
     for (text, end) in [(r#""term":777"#, END), (r#""key":"9""#, 9)] {
         let disk = damaged(text, 0).await?;
         let plan = options(&disk).plan_repair(DIR)?;
-        assert!(plan.weight() > Weight::Nothing, "W14: {plan}");
+        assert!(plan.severity() > Severity::Nothing, "W14: {plan}");
         assert!(plan.to_string().contains("the vote of openraft"), "W14: {plan}");
         plan.apply(&ApplyOptions::new().accept_loss(true))?;
         let mut log = open(&disk).await?;

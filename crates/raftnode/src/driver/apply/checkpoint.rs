@@ -16,20 +16,26 @@ impl<R: Send + 'static> ApplyQueue<R> {
     /// Whether to call [`snapshot`](Self::snapshot) now: enough entries, or bytes of them, were applied since the last
     /// one ([`Config::snapshot_count`](crate::Config::snapshot_count),
     /// [`snapshot_bytes`](crate::Config::snapshot_bytes)), a caller asks for one or for a backup, or a follower needs
-    /// one. Check it after every [`Apply`](crate::Apply).
+    /// one. Check it after every [`Apply`](crate::apply::Apply).
     ///
     /// `state_bytes` is about the size of a snapshot; 0 if that is not known: then the last snapshot's size counts.
     #[must_use]
     pub fn snapshot_due(&self, state_bytes: u64) -> bool {
         let is_content_due =
             self.is_between_batches() && self.schedule.is_content_due(&self.applier, state_bytes);
-        is_content_due || self.due_backup().is_some()
+        (is_content_due && self.may_replace_log()) || self.due_backup().is_some()
+    }
+
+    /// A snapshot would make a replay final that has yet to be checked (V14).
+    fn may_replace_log(&self) -> bool {
+        self.replay_check.as_ref().is_none_or(|check| check.index <= self.applier.index())
+            && self.shared.service_state().is_none_or(|state| state.may_snapshot())
     }
 
     /// Writes a view of the state to a snapshot on another thread, while this loop continues, and then compacts the
     /// log. The view must be that of the last `done`. Ignored while an earlier snapshot is being written, before the
-    /// first [`Apply`](crate::Apply) is done, and after one was dropped without being done, because the view might
-    /// contain some of its steps.
+    /// first [`Apply`](crate::apply::Apply) is done, and after one was dropped without being done, because the view
+    /// might contain some of its steps.
     ///
     /// A caller that waits for a [backup](crate::NodeHandle::backup) gets the view instead. The next `Apply` then comes
     /// at once, so that the loop checks again whether a snapshot is due.
@@ -37,15 +43,19 @@ impl<R: Send + 'static> ApplyQueue<R> {
         if let Some((position, request)) = self.due_backup() {
             self.backups.remove(position);
             self.gave_backup = true;
+            let view = match self.shared.service_state() {
+                Some(state) => state.frame_backup(view, self.machine_level),
+                None => view,
+            };
             request.resolve(Ok(Backup::new(self.applier.index(), self.machine_level, view)));
-        } else {
+        } else if self.may_replace_log() {
             self.write(Some(view));
         }
     }
 
     /// For a loop that [keeps its own data](crate::NodeBuilder::keeps_own_data): the index up to which to make the data
     /// durable now, as [`StateMachine::flush`](crate::StateMachine::flush) does. Then call [`flushed`](Self::flushed).
-    /// Check it after every [`Apply`](crate::Apply) for which no snapshot is due.
+    /// Check it after every [`Apply`](crate::apply::Apply) for which no snapshot is due.
     #[must_use]
     pub fn flush_due(&self) -> Option<u64> {
         let is_due = self.is_between_batches() && self.schedule.is_flush_due(&self.applier);

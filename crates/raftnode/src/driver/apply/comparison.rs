@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use oarlock_core::Difference;
+use oarlock_core::driver::Hashes;
 use oarlock_core::util::hex::{Hex, HexList};
+use oarlock_membership::Cluster;
 use oarlock_wire::ComparisonStep;
 
 use super::handoff::{Apply, ApplyQueue};
@@ -18,8 +20,8 @@ pub(crate) struct FingerprintRequest {
     pub(crate) index: u64,
     /// The machine's level at this entry. It may have risen since, without a step between.
     pub(crate) machine_level: u32,
-    /// If the entry is replayed: the fingerprint that this member had there before its start.
-    pub(crate) before_start: Option<u64>,
+    /// Whether the entry is replayed, and the state is compared with the one before the start.
+    pub(crate) is_replay: bool,
 }
 
 impl<R> ApplyQueue<R> {
@@ -29,19 +31,23 @@ impl<R> ApplyQueue<R> {
         let index = self.applier.index();
         let term = self.applier.term();
         let machine_level = self.machine_level;
-        let request = FingerprintRequest { index, machine_level, before_start: None };
+        let request = FingerprintRequest { index, machine_level, is_replay: false };
 
         if matches!(step, ComparisonStep::Begin) {
-            self.shared.has_uncompared_command.store(false, Ordering::Relaxed);
-            if let Some(check) = self.replay_check.take_if(|check| check.index == index) {
-                let before_start = Some(check.fingerprint);
-                self.replay_request = Some(FingerprintRequest { before_start, ..request });
+            if let Some(service) = &self.shared.service {
+                service.has_uncompared_command.store(false, Ordering::Relaxed);
+                service.wants_comparison.fetch_and(index <= self.compared, Ordering::Relaxed);
+            }
+            if let Some(check) = self.replay_check.as_mut().filter(|check| check.index == index) {
+                check.cluster = Cluster::clone(&self.applier.members().cluster);
+                self.replay_request = Some(FingerprintRequest { is_replay: true, ..request });
             }
         }
         if index <= self.compared {
             return;
         }
 
+        let mut is_order = self.fingerprints.are_equal_but_for_order(); // a new comparison forgets the answers
         let found = match step {
             ComparisonStep::Begin => {
                 if index > self.applier.state_applied() {
@@ -49,15 +55,24 @@ impl<R> ApplyQueue<R> {
                 }
                 self.fingerprints.begin(index, term, &self.applier.members().cluster)
             }
-            ComparisonStep::Answer { index, fingerprint } => {
-                self.fingerprints.add(index, by, fingerprint)
+            ComparisonStep::Answer { index, fingerprint, unordered } => {
+                let found =
+                    self.fingerprints.add(index, by, Hashes { ordered: fingerprint, unordered });
+                is_order = self.fingerprints.are_equal_but_for_order();
+                found
             }
             _ => None,
         };
 
         self.publish_comparison();
         if let Some(difference) = found {
-            report(&self.shared, &difference);
+            report(&self.shared, &difference, is_order);
+        }
+        if let Some(service) = &self.shared.service
+            && let Some(own) = self.fingerprints.of(self.shared.id)
+            && let Some(agrees) = self.fingerprints.is_of_majority(own)
+        {
+            service.judge(self.fingerprints.known().index, agrees);
         }
     }
 
@@ -85,7 +100,7 @@ impl<R> Apply<'_, R> {
     /// Warns once that this member is set to compare its state, and cannot.
     pub(crate) fn warn_of_no_fingerprint(&mut self) {
         let shared = &self.queue.shared;
-        let is_expected = shared.is_service || shared.config.comparison_interval.is_zero();
+        let is_expected = shared.service.is_some() || shared.config.comparison_interval.is_zero();
         if is_expected || self.queue.has_warned_of_no_fingerprint {
             return;
         }
@@ -103,11 +118,17 @@ impl<R> Apply<'_, R> {
     }
 }
 
-fn report(shared: &NodeState, difference: &Difference) {
+/// The cause of a difference that only the ordered hash shows.
+pub(super) const ORDER: &str = "only in the order of a list. If a hash map or set is written as a list, they are \
+    equal: sort that list. Otherwise `apply` depends on the order of one, or has changed";
+
+fn report(shared: &NodeState, difference: &Difference, is_order: bool) {
     let Difference { index, members, unanswered, .. } = difference;
     let id = Hex(shared.id);
 
-    if !unanswered.is_empty() {
+    if is_order {
+        log::error!(id:%, index; "after entry {index}, the members' states differ {ORDER}");
+    } else if !unanswered.is_empty() {
         let names = labels(shared, unanswered);
         log::error!(
             id:%, index, unanswered:? = HexList(unanswered);

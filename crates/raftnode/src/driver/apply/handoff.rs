@@ -83,7 +83,7 @@ pub(crate) enum ApplyJob {
 ///
 /// When more than [`Config::max_apply_backlog`](crate::Config::max_apply_backlog) bytes wait, nothing more is handed
 /// over and the node refuses proposals. A loop that makes no progress for an election timeout is reported to
-/// [`Observer::stalled`](crate::Observer::stalled). Dropping the queue while the node runs ends the node.
+/// [`Observer::stalled`](crate::status::Observer::stalled). Dropping the queue while the node runs ends the node.
 #[must_use = "dropping it ends the node"]
 pub struct ApplyQueue<R> {
     pub(super) jobs: Receiver<ApplyJob>,
@@ -119,8 +119,8 @@ pub struct ApplyQueue<R> {
     pub(super) compared: u64,
     /// The last comparison that was pulled and not taken, with the machine's level at its entry.
     pub(super) fingerprint_request: Option<FingerprintRequest>,
-    /// The check of the replay, until its entry is pulled.
-    pub(crate) replay_check: Option<ReplayCheck>,
+    /// The check of the replay. No snapshot is taken before its entry.
+    pub(crate) replay_check: Option<Box<ReplayCheck>>,
     /// The request for that check. A later comparison, which may be pulled with it, must not replace it.
     pub(super) replay_request: Option<FingerprintRequest>,
     pub(super) has_warned_of_no_fingerprint: bool,
@@ -442,7 +442,7 @@ impl<R: Send + 'static> Apply<'_, R> {
     }
 
     /// Declares every step applied: reads may see it, and the log need not keep it. If not every step was pulled, or a
-    /// read of a snapshot's content has failed, this ends the node.
+    /// snapshot's content was not read to its end, this ends the node.
     pub fn done(self) {
         if let Err(error) = self.queue.finish() {
             self.queue.fail(Arc::new(error));

@@ -1,4 +1,4 @@
-//! Pulls the steps of one [`Apply`](crate::Apply), and reports it to the node thread when it is done.
+//! Pulls the steps of one [`Apply`](crate::apply::Apply), and reports it to the node thread when it is done.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,7 @@ use crate::driver::state::NodeState;
 /// How often a thread that waits for the node thread's answer checks whether the node is stopping.
 const STOP_POLL: Duration = Duration::from_millis(50);
 
-/// The content of the present [`Apply`](crate::Apply).
+/// The content of the present [`Apply`](crate::apply::Apply).
 #[derive(Debug)]
 pub(super) enum Work {
     Nothing,

@@ -9,11 +9,13 @@ use oarlock_core::driver::apply::{Machine, Step};
 use oarlock_core::{Applied, ApplyError, NodeError, StateMachine};
 use oarlock_membership::ProposalId;
 
+use super::fingerprint;
 use super::handoff::{Apply, ApplyQueue};
-use super::{fingerprint, replay};
 use crate::driver::panic_message;
 use crate::driver::requests::waiters::{Lookahead, PER_LOCK};
 use crate::driver::runtime::Work;
+use crate::driver::state::NodeState;
+use crate::driver::state::service::Hashing;
 use crate::driver::state::shared_apply::SharedApply;
 
 /// The number of entries for one call of [`StateMachine::prefetch`].
@@ -126,11 +128,10 @@ fn apply_steps<S: StateMachine>(
             machine.set_level(asked.machine_level);
 
             // All members compare this entry (O30).
-            match (machine.state.fingerprint(), asked.before_start) {
+            let check = apply.queue.replay_check.as_ref().filter(|_| asked.is_replay);
+            match (hashing(&mut machine.state, apply.shared()), check) {
                 (Some(own), None) => fingerprint::answer(apply.shared(), asked.index, own),
-                (Some(own), Some(before)) => {
-                    replay::check(apply.shared(), asked.index, own, before);
-                }
+                (Some(own), Some(check)) => check.judge(apply.shared(), own)?,
                 (None, _) => apply.warn_of_no_fingerprint(),
             }
         }
@@ -142,13 +143,21 @@ fn apply_steps<S: StateMachine>(
             let applied = apply_commands(machine, apply, held);
             answer_held(apply.queue, held); // also after an error: these commands have taken effect
             applied?;
-            if apply.shared().is_service {
-                apply.shared().has_uncompared_command.store(true, Ordering::Relaxed);
+            if let Some(service) = &apply.shared().service {
+                service.has_uncompared_command.store(true, Ordering::Relaxed);
             }
         } else {
             return end_batch(machine, apply);
         }
     }
+}
+
+fn hashing(machine: &mut impl StateMachine, shared: &NodeState) -> Option<Hashing> {
+    if let Some(service) = shared.service_state() {
+        return service.hashing();
+    }
+    let fingerprint = machine.fingerprint()?;
+    Some(Box::new(|| fingerprint().map(Into::into)))
 }
 
 /// Applies the commands up to the next entry of another kind. Neither the level nor the members change meanwhile.

@@ -84,7 +84,7 @@ mod tests {
         Envelope, Handler, PeerError, SnapshotDone, SnapshotEnvelope, Stats, Transport,
     };
     use oarlock_wire::Hello;
-    use oarlock_wire::levels::Gate;
+    use oarlock_wire::levels::LevelGate;
     use parking_lot::Mutex;
 
     use super::*;
@@ -99,7 +99,7 @@ mod tests {
 
     impl Transport for Spy {
         fn send(&self, _: Vec<Envelope>) {
-            let hello = Hello::decode(PeerHandler::new(Arc::clone(&self.0), None).hello(2));
+            let hello = Hello::decode(PeerHandler::new(Arc::clone(&self.0)).hello(2));
             self.1.lock().push((self.0.inbox.has_reports(), hello.expect("a hello").last_index));
         }
 
@@ -149,14 +149,15 @@ mod tests {
         let id = cluster.members().next().expect("one").id;
         let (mut log, snapshots) = (MemStore::new(), Arc::new(MemSnapshots::new()));
         let recovered = boot(&mut log, &*snapshots, &Boot::New { id, cluster }).expect("it boots");
-        let (gate, observer) = (Gate::new(Levels::ZERO, Default::default()), Arc::new(NoObserver));
+        let (gate, observer) =
+            (LevelGate::new(Levels::ZERO, Default::default()), Arc::new(NoObserver));
         let options = NodeOptions::default();
         let shared =
             NodeState::new(Config::new(), &recovered, snapshots, observer, gate, options, None)
                 .expect("no directory is marked");
         let shared = Arc::new(shared);
         let spy = Arc::new(Spy(Arc::clone(&shared), Mutex::default()));
-        shared.transport.get_or_init(|| Arc::clone(&spy) as _);
+        shared.transport.set(Arc::clone(&spy) as _);
 
         let (mut writer, mut jobs) = HostedWriter::new(Box::new(log), shared);
         let ack = Some(Ack::new(Message { to: 2, index: 70, ..blank_response() }));

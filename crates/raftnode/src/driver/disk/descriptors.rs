@@ -2,9 +2,9 @@
 
 use std::error::Error;
 use std::time::Duration;
-use std::{io, iter, thread};
+use std::{io, thread};
 
-use oarlock_core::util::chain::Chain;
+use oarlock_core::util::chain::{Chain, causes};
 use oarlock_core::util::hex::Hex;
 
 use crate::driver::state::NodeState;
@@ -51,10 +51,7 @@ impl NodeState {
 }
 
 fn lacks_descriptors(error: &(dyn Error + 'static)) -> bool {
-    let causes = iter::successors(Some(error), |&cause| match cause.downcast_ref::<io::Error>() {
-        Some(wrapper) => wrapper.get_ref().map(|inner| inner as _), // its `source` skips that error
-        None => cause.source(),
-    });
-    let mut codes = causes.filter_map(|cause| cause.downcast_ref::<io::Error>()?.raw_os_error());
+    let mut codes =
+        causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>()?.raw_os_error());
     cfg!(unix) && codes.any(|code| OUT_OF_DESCRIPTORS.contains(&code))
 }

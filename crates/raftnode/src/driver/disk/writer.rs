@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oarlock_core::bootstrap::{
-    Verdict, begin_restore, end_restore, forget_promises, raise_incarnation, record_verdict,
+    DirectoryVerdict, begin_restore, end_restore, forget_promises, raise_incarnation,
+    record_verdict,
 };
 use oarlock_core::util::chain::Chain;
 use oarlock_core::util::failpoint::fail_point;
@@ -64,7 +65,7 @@ pub(crate) enum WriteJob {
     /// Clears the record of the restore at this index (O57). It needs no sync of its own either.
     RestoreEnded(u64),
     /// Stores a verdict on this data directory (M19).
-    Verdict(Verdict),
+    DirectoryVerdict(DirectoryVerdict),
     /// Raises the number of starts, first on disk and then in new proposal ids (O22).
     Incarnation(u64),
     /// Entries below this index may be released.
@@ -85,7 +86,7 @@ impl WriteJob {
             Self::Write { urgency, .. } => *urgency,
             Self::Promised(_) | Self::RestoreEnded(_) => Urgency::Routine,
             Self::Mark { .. }
-            | Self::Verdict(_)
+            | Self::DirectoryVerdict(_)
             | Self::Incarnation(_)
             | Self::Release(_)
             | Self::Barrier(_) => Urgency::Prompt,
@@ -205,7 +206,7 @@ impl Writer {
                     self.retry(|store| forget_promises(store, longest))?;
                 }
                 WriteJob::RestoreEnded(index) => self.retry(|store| end_restore(store, index))?,
-                WriteJob::Verdict(_)
+                WriteJob::DirectoryVerdict(_)
                 | WriteJob::Incarnation(_)
                 | WriteJob::Release(_)
                 | WriteJob::Barrier(_) => {
@@ -247,7 +248,9 @@ impl Writer {
                     self.store.release(before)?; // after the sync of the mark that covers it (O6)
                     fail_point!("raftAfterWALRelease", self.shared.id, Err(injected()));
                 }
-                WriteJob::Verdict(verdict) => self.retry(|store| record_verdict(store, verdict))?,
+                WriteJob::DirectoryVerdict(verdict) => {
+                    self.retry(|store| record_verdict(store, verdict))?;
+                }
                 WriteJob::Incarnation(needed) => self.raise_incarnation(needed)?,
                 WriteJob::Barrier(done) => drop(done),
                 WriteJob::Write { .. }
@@ -347,7 +350,7 @@ pub(crate) enum WriterHandle {
     /// The owner of a hosted node runs the writer. A plain queue is enough, because the owner never waits for a job,
     /// and a channel would allocate 31 slots.
     Hosted(Arc<Mutex<VecDeque<WriteJob>>>),
-    /// The writer was closed, or its thread could not be started.
+    /// The writer was closed.
     Gone,
 }
 
@@ -409,16 +412,22 @@ impl WriterHandle {
         if !matches!(self, Self::Inline(_)) {
             return Ok(());
         }
-        let Self::Inline(mut writer) = std::mem::replace(self, Self::Gone) else { return Ok(()) };
 
+        // The writer follows only once the thread runs, so that it stays here after an error.
+        let (hand_over, handed) = channel::<Box<Writer>>();
         let (jobs, queue) = channel();
         let (finished, done) = channel();
-        writer.stop_being_alone();
         thread::Builder::new().name("oarlock-writer".into()).spawn(move || {
-            serve(*writer, &queue);
+            if let Ok(writer) = handed.recv() {
+                serve(*writer, &queue);
+            }
             drop(finished);
         })?;
-        *self = Self::Thread { jobs, done };
+
+        if let Self::Inline(mut writer) = std::mem::replace(self, Self::Thread { jobs, done }) {
+            writer.stop_being_alone();
+            let _ = hand_over.send(writer); // the thread waits for it
+        }
         Ok(())
     }
 
@@ -437,15 +446,13 @@ impl WriterHandle {
     /// Closes the log. Returns whether that was done in time.
     pub(crate) fn close(&mut self, timeout: Duration) -> bool {
         // If the disk hangs now, the thread that stops the node must not hang (O14).
-        let moved = self.move_to_thread();
-        if let Err(error) = moved {
-            log::warn!(
-                error:%;
-                "the log is not closed, because no thread could be started; the next start recovers it: {error}"
-            );
-        }
+        let _ = self.move_to_thread(); // without a thread, this one closes the log
         match std::mem::replace(self, Self::Gone) {
-            Self::Gone | Self::Inline(_) | Self::Hosted(_) => true,
+            Self::Gone | Self::Hosted(_) => true,
+            Self::Inline(writer) => {
+                close(*writer);
+                true
+            }
             Self::Thread { jobs, done } => {
                 drop(jobs);
                 done.recv_timeout(timeout) == Err(RecvTimeoutError::Disconnected)
@@ -531,18 +538,19 @@ mod tests {
         use oarlock_core::{Config, NoObserver};
         use oarlock_membership::{Cluster, Levels};
         use oarlock_wal::testing::{Event, Fault, Op, SimDisk};
-        use oarlock_wire::levels::{Gate, Rises};
+        use oarlock_wire::levels::{LevelGate, LevelUpgrades};
 
         use crate::driver::state::NodeOptions;
 
         let disk = SimDisk::new();
-        let options = crate::WalOptions::new("/data").vfs(Arc::new(disk.clone()));
+        let options = crate::storage::WalOptions::new("/data").vfs(Arc::new(disk.clone()));
         let mut log = options.segment_size(64 << 10).maintainer(false).create().expect("creates");
         let (wal, snapshots) = (log.wal().clone(), log.snapshots());
         let cluster = Cluster::from_initial("t", &[("a", ["http://h:1"])]).expect("valid");
         let id = cluster.member_by_name("a").expect("listed").id;
         let recovered = boot(&mut log, &*snapshots, &Boot::New { id, cluster }).expect("boots");
-        let (observer, gate) = (Arc::new(NoObserver), Gate::new(Levels::ZERO, Rises::default()));
+        let (observer, gate) =
+            (Arc::new(NoObserver), LevelGate::new(Levels::ZERO, LevelUpgrades::default()));
         let options = NodeOptions::default();
         let shared =
             NodeState::new(Config::new(), &recovered, snapshots, observer, gate, options, None)

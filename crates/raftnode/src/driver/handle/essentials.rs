@@ -77,7 +77,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// Subscribes to this node's events: leadership, peers, members and snapshots. The first events describe the
-    /// current state, so a subscriber on a leader begins with [`LeadershipGained`](crate::NodeEvent::LeadershipGained).
+    /// current state, so a subscriber on a leader begins with
+    /// [`LeadershipGained`](crate::status::NodeEvent::LeadershipGained).
     pub fn subscribe(&self) -> Subscription {
         self.shared().subscribers.subscribe()
     }
@@ -89,7 +90,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// leads by then, and also after restarts. A member that never starts never counts for the majority. It does count
     /// for [`Config::max_learners`](crate::Config::max_learners) until it is promoted or removed, so before you add the
     /// next member, call [`until_voter`](Self::until_voter). If the member never becomes a voter,
-    /// [`Status::links`](crate::Status::links) says whether it is connected, or why it is refused.
+    /// [`Status::links`](crate::status::Status::links) says whether it is connected, or why it is refused.
     ///
     /// With `NodeSetup`, this needs no setting. With [`NodeBuilder`](crate::NodeBuilder), it needs library level 3:
     /// start every member with [`Config::max_levels`](crate::Config::max_levels) at

@@ -1,8 +1,5 @@
-//! Hooks for tests, and deprecated methods. They are released, so they stay although rustdoc does not show them.
+//! Hooks for tests, which rustdoc does not show.
 
-use std::time::Duration;
-
-use oarlock_core::NodeEnd;
 use raft::eraftpb::Message;
 
 use super::NodeHandle;
@@ -40,41 +37,5 @@ impl<R: Send + 'static> NodeHandle<R> {
         if queued.is_err() {
             self.shared().counters.messages_shed.add(1);
         }
-    }
-
-    /// Waits until this node knows a leader, and returns its id. `None` after `timeout`, or when the node has ended.
-    #[must_use]
-    #[doc(hidden)]
-    #[deprecated(note = "use `until_leader(timeout).wait()`")]
-    pub fn wait_leader(&self, timeout: Duration) -> Option<u64> {
-        self.shared()
-            .wait(timeout, |published| {
-                let leader = published.vitals.leader;
-                (leader != 0 || published.end.is_some()).then_some(leader)
-            })
-            .filter(|leader| *leader != 0)
-    }
-
-    /// Waits until this node has applied `index`. Returns whether it has.
-    #[must_use]
-    #[doc(hidden)]
-    #[deprecated(note = "use `until_applied(index, timeout).wait()`")]
-    pub fn wait_applied(&self, index: u64, timeout: Duration) -> bool {
-        self.shared()
-            .wait(timeout, |published| {
-                let applied = published.vitals.applied >= index;
-                (applied || published.end.is_some()).then_some(applied)
-            })
-            .unwrap_or(false)
-    }
-
-    /// Waits until the node has ended, by itself or by [`shutdown`](Self::shutdown), and its log is closed.
-    #[must_use]
-    #[doc(hidden)]
-    #[deprecated(note = "use `until_end().wait()`")]
-    pub fn wait_end(&self) -> NodeEnd {
-        self.shared()
-            .wait(Duration::MAX, |published| published.end.clone())
-            .unwrap_or(NodeEnd::Stopped)
     }
 }

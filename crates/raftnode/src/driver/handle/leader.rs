@@ -135,8 +135,8 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     fn transfer(&self, to: Option<u64>) -> Pending<(), TransferError> {
         let (resolver, pending) = pending();
-        let patience = 2 * self.shared().config.election_timeout().max(Duration::from_millis(500));
-        let deadline = self.shared().now() + patience;
+        let timeout = 2 * self.shared().config.election_timeout().max(Duration::from_millis(500));
+        let deadline = self.shared().now() + timeout;
         match self.shared().inbox.data(Data::Transfer { to, resolver, deadline }) {
             Ok(()) => pending.by(deadline),
             Err(reason) => {

@@ -42,8 +42,8 @@ impl<R: Send + 'static> NodeHandle<R> {
         }
 
         let needed = Levels { library: now.library.max(1), machine: level };
-        // No member holds back a level upgrade that is in the log already, as after a founding or a restart.
-        let is_in_log = shared.gate.lock().rises().in_log().machine >= level;
+        // No member holds back a level upgrade that is in the log already, as after a bootstrap or a restart.
+        let is_in_log = shared.gate.lock().level_upgrades().in_log().machine >= level;
         let held_back_by = if is_in_log { Vec::new() } else { shared.held_back_by(needed) };
 
         if held_back_by.is_empty() {

@@ -25,7 +25,8 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// Takes a backup of the state machine as the node holds it: with its [sessions](crate::sessions), and with its own
-    /// data if it keeps any. [`found_from_backup`](crate::bootstrap::found_from_backup) bootstraps a cluster from it.
+    /// data if it keeps any. [`bootstrap_from_backup`](crate::bootstrap::bootstrap_from_backup) bootstraps a cluster
+    /// from it.
     ///
     /// The backup covers everything that this node knows to be committed, and needs no majority. To include every write
     /// that any member has acknowledged, call [`read_index`](Self::read_index) first. The view comes from

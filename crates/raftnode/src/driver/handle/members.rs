@@ -6,7 +6,7 @@ use oarlock_core::ChangeMembersError;
 use oarlock_core::driver::publish::Attributes;
 use oarlock_membership::record::ConfChangeTransition;
 use oarlock_membership::{Change, ChangeEntry, ChangeRequest, Cluster, EntryKind, Profile};
-use oarlock_transport::{PeerError, Transport};
+use oarlock_transport::PeerError;
 use oarlock_wire::levels::{LEARNER_LIMITS, MEMBER_REQUESTS};
 use oarlock_wire::{AttributeUpdate, Forward, ForwardKind, Payload};
 
@@ -143,7 +143,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     ) -> Pending<Arc<Cluster>, ChangeMembersError> {
         let wanted = Attributes { name: name.into(), client_urls };
         let shared = self.shared();
-        let update = wanted.clone().update(shared.id, shared.birth);
+        let update = wanted.clone().update(shared.id, shared.directory_id);
         shared.attributes.want(wanted, shared.now());
         self.propose_update(update)
     }

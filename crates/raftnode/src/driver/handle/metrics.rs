@@ -7,7 +7,6 @@ use std::sync::{Arc, Weak};
 
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
-use prometheus::{Registry, TextEncoder};
 
 use super::NodeHandle;
 use crate::driver::requests::waiters::WaiterTable;
@@ -18,7 +17,7 @@ pub(super) mod page;
 use page::{Page, Reading};
 
 /// The metrics of a node, from [`NodeHandle::metrics`]. `to_string` gives their present values in Prometheus's text
-/// format, and a [`Registry`] takes them as a [`Collector`].
+/// format, and a [`Registry`](prometheus::Registry) takes them as a [`Collector`].
 ///
 /// The metrics have the same names as the Oarlock server's, which uses etcd's names where they exist. So the server's
 /// [alert rules](https://github.com/oarlock-rs/oarlock/blob/main/docs/operate/metrics.md) apply. Every series has the labels
@@ -56,10 +55,10 @@ pub struct Metrics {
 
 /// # Metrics
 impl<R: Send + 'static> NodeHandle<R> {
-    /// This node's metrics for Prometheus. They need no [`Observer`](crate::Observer), so yours stays in place.
+    /// This node's metrics for Prometheus. They need no [`Observer`](crate::status::Observer), so yours stays in place.
     ///
     /// Counters begin at the node's start, and histograms at the first call of this method. From that call on, a thread
-    /// probes each connected peer every 5 s, unless the node is [hosted](crate::hosted).
+    /// probes each connected peer every 5 s, unless the node runs on a host.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         let ids = [("cluster_id", self.cluster().id()), ("member_id", self.id())];
@@ -97,7 +96,7 @@ impl Metrics {
             levels: node.level_status(),
             comparison,
             has_snapshot_fault: node.read(|published| published.snapshot_fault.is_some()),
-            transport: node.transport.get()?.stats(),
+            transport: node.transport.get().map(|transport| transport.stats()).unwrap_or_default(),
         })
     }
 }
@@ -115,12 +114,7 @@ impl Collector for Metrics {
 
 impl fmt::Display for Metrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A registry sorts the series, and leaves out the metrics that have none, which the encoder refuses.
-        let registry = Registry::new();
-        let registered = registry.register(Box::new(self.clone()));
-        let text =
-            registered.and_then(|()| TextEncoder::new().encode_to_string(&registry.gather()));
-        f.write_str(&text.map_err(|_| fmt::Error)?)
+        Page::write(Box::new(self.clone()), f)
     }
 }
 

@@ -13,7 +13,7 @@ use crate::waiter::{Pending, pending};
 /// # Monitoring
 impl<R: Send + 'static> NodeHandle<R> {
     /// Term, role, leader, commit and applied index, as the node last published them. Never waits.
-    #[doc(alias = "SoftState")]
+    #[doc(alias = "BasicStatus")]
     #[must_use]
     pub fn vitals(&self) -> Vitals {
         self.shared().vitals()
@@ -33,7 +33,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// Followers that answer this leader's heartbeats but accept no entries, and for how long; see
-    /// [`PeerStatus::stuck_ms`](crate::PeerStatus::stuck_ms). Empty on other nodes.
+    /// [`PeerStatus::stuck_ms`](crate::status::PeerStatus::stuck_ms). Empty on other nodes.
     #[must_use]
     pub fn followers_stuck(&self) -> BTreeMap<u64, Duration> {
         let shared = self.shared();

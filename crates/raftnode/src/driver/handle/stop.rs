@@ -12,20 +12,21 @@ use crate::{Pending, log};
 /// # Stopping
 impl<R: Send + 'static> NodeHandle<R> {
     /// As [`shutdown`](Self::shutdown), but a leader first transfers leadership to its best
-    /// [successor](crate::core::Core::successor), and waits for that for at most `patience`. If that voter does not
-    /// take over within an election timeout, the leader tries again. The leader stops as soon as the successor has
+    /// [successor](crate::core::Core::successor), and waits for that for at most `transfer_timeout`. If that voter does
+    /// not take over within an election timeout, the leader tries again. The leader stops as soon as the successor has
     /// deposed it, which can be just before the successor has won the election.
-    pub fn shutdown_gracefully(&self, patience: Duration) -> NodeEnd {
-        self.node.shutdown(Some(self.shared().after(patience)))
+    pub fn shutdown_gracefully(&self, transfer_timeout: Duration) -> NodeEnd {
+        self.node.shutdown(Some(self.shared().after(transfer_timeout)))
     }
 
-    /// [`shutdown_gracefully`](Self::shutdown_gracefully) as a future. With a `patience` of zero, a leader does not
-    /// transfer leadership. After this has resolved, dropping the last handle only joins threads that are ending.
-    pub fn request_shutdown(&self, patience: Duration) -> Pending<NodeEnd, WaitError> {
-        let transfer_until = (!patience.is_zero()).then(|| self.shared().after(patience));
+    /// [`shutdown_gracefully`](Self::shutdown_gracefully) as a future. With a `transfer_timeout` of zero, a leader does
+    /// not transfer leadership. After this has resolved, dropping the last handle only joins threads that are ending.
+    pub fn request_shutdown(&self, transfer_timeout: Duration) -> Pending<NodeEnd, WaitError> {
+        let transfer_until =
+            (!transfer_timeout.is_zero()).then(|| self.shared().after(transfer_timeout));
         self.shared().inbox.control(Control::Stop { transfer_until });
 
-        let timeout = self.shared().config.stop_timeout.saturating_add(patience);
+        let timeout = self.shared().config.stop_timeout.saturating_add(transfer_timeout);
         self.until_end().by(self.shared().after(timeout))
     }
 
@@ -46,9 +47,9 @@ impl<R> Running<R> {
     pub(super) fn shutdown(&self, transfer_until: Option<Instant>) -> NodeEnd {
         self.shared.inbox.control(Control::Stop { transfer_until });
 
-        let patience = transfer_until
+        let transfer_timeout = transfer_until
             .map_or(Duration::ZERO, |until| until.saturating_duration_since(self.shared.now()));
-        let timeout = self.shared.config.stop_timeout.saturating_add(patience);
+        let timeout = self.shared.config.stop_timeout.saturating_add(transfer_timeout);
         let end = self.shared.wait(timeout, |published| published.end.clone());
         let Some(end) = end else {
             let me = self.shared.own_label(); // the caller's thread is in no scope
@@ -81,6 +82,10 @@ impl<R> Running<R> {
 
 impl<R> Drop for Running<R> {
     fn drop(&mut self) {
+        if self.shared.process != std::process::id() {
+            return; // a forked copy has no threads to stop
+        }
+
         if self.shared.is_hosted() {
             // This may be the only thread that runs the node.
             self.shared.inbox.control(Control::Stop { transfer_until: None });

@@ -23,9 +23,9 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     /// Resolves with `id` when this node knows that member as a voter. Works on every member, also on the new one.
     ///
-    /// After [`WaitError::TimedOut`], look at [`Status::links`](crate::Status::links) on either side. It says whether
-    /// the member is connected, or why it is refused, for example because its [`max_levels`](crate::Config::max_levels)
-    /// is too low.
+    /// After [`WaitError::TimedOut`], look at [`Status::links`](crate::status::Status::links) on either side. It says
+    /// whether the member is connected, or why it is refused, for example because its
+    /// [`max_levels`](crate::Config::max_levels) is too low.
     pub fn until_voter(&self, id: u64, timeout: Duration) -> Pending<u64, WaitError> {
         self.until(Condition::Voter(id), timeout)
     }

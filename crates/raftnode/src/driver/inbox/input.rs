@@ -14,9 +14,7 @@ use oarlock_core::{
 use oarlock_logstore::{LogError, SnapshotMark};
 use oarlock_membership::Cluster;
 use oarlock_transport::Refusal;
-use oarlock_wire::{
-    Forward, ForwardReply, HelloExtension, LogSummary, SnapshotHead, is_acknowledgement,
-};
+use oarlock_wire::{Forward, ForwardReply, Hello, SnapshotHead, is_acknowledgement};
 use raft::eraftpb::{Entry, Message};
 
 use crate::driver::requests::backup::BackupRequest;
@@ -54,18 +52,20 @@ pub(crate) enum Control {
     SnapshotAbandoned,
     /// The snapshot at this index could not be read for a follower (O48).
     SnapshotDamaged { index: u64 },
+    /// The file of the snapshot at this index was deleted (W22).
+    SnapshotLost { index: u64 },
     /// Sending a snapshot ended (O10, O25).
     SnapshotSent { to: u64, index: u64, ok: bool },
     /// A leader's snapshot is on disk, complete and verified.
     SnapshotArrived { from: u64, message: Box<Message>, reply: SyncSender<Result<(), StepError>> },
     /// The hello of `peer`, which is in `term`, was admitted.
-    Hello { peer: u64, term: u64, hello: Box<HelloExtension>, summary: Option<Box<LogSummary>> },
+    Hello { peer: u64, hello: Box<Hello> },
     /// The host has learned that this entry is committed (H13).
     Committed { index: u64, term: u64 },
     /// The cluster has applied proposals of a run that this data directory does not know.
     LowIncarnation { needed: u64 },
     /// The fingerprint of this node's state at the entry `index` was computed (O30).
-    Fingerprint { index: u64, value: u64 },
+    Fingerprint { index: u64, value: oarlock_core::driver::Hashes },
     /// The clusters that other members know, asked while no leader was known.
     MemberLists(Vec<Cluster>),
     /// The other members object to this one.

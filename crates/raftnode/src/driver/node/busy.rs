@@ -15,7 +15,7 @@ const MAX_INTERVALS: u32 = 5;
 /// The limit between two ticks, in election timeouts, for a leader whose round trips keep exceeding the usual limit.
 const MAX_OVERLOADED_TIMEOUTS: u32 = 10;
 /// A leader waits for progress this many times as long as its followers have lately taken to answer.
-const PATIENCE_FACTOR: u32 = 3;
+const TIMEOUT_FACTOR: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Flow {
@@ -51,12 +51,12 @@ impl Node {
     fn allowed_intervals(&self) -> u32 {
         let config = &self.shared.config;
         let usual = self.max_intervals();
-        let patience = self.disks.sustained_round_trip(self.now, PATIENCE_FACTOR) * PATIENCE_FACTOR;
-        if patience <= config.heartbeat_interval * usual {
+        let timeout = self.disks.sustained_round_trip(self.now, TIMEOUT_FACTOR) * TIMEOUT_FACTOR;
+        if timeout <= config.heartbeat_interval * usual {
             return usual;
         }
 
-        let needed = patience.div_duration_f32(config.heartbeat_interval).ceil() as u32;
+        let needed = timeout.div_duration_f32(config.heartbeat_interval).ceil() as u32;
         needed.min(config.election_ticks.saturating_mul(MAX_OVERLOADED_TIMEOUTS))
     }
 
@@ -109,13 +109,13 @@ impl Node {
             self.shared.runtime.wake(Work::Write);
         }
 
-        let patience = match role {
-            Role::Leader => self.disks.round_trip(self.now) * PATIENCE_FACTOR,
+        let timeout = match role {
+            Role::Leader => self.disks.round_trip(self.now) * TIMEOUT_FACTOR,
             // A follower with uncommitted entries expects the new commit index from its leader.
             _ if has_uncommitted => interval * intervals,
             _ => Duration::ZERO,
         };
-        let until = self.now + patience.clamp(interval, interval * intervals);
+        let until = self.now + timeout.clamp(interval, interval * intervals);
 
         self.flow.expected = Some(until);
         self.ticker.postpone(until, intervals);

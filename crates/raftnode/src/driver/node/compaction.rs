@@ -214,6 +214,22 @@ impl Node {
         }
     }
 
+    /// Replaces a deleted snapshot, which the next start needs (W22). It is reported until that has succeeded.
+    pub(super) fn snapshot_lost(&mut self, index: u64) {
+        let id = self.shared.id;
+        let is_due = index == self.core.snapshot_index()
+            && self.compaction.requests.request(id, self.shared.now());
+        if !is_due {
+            return;
+        }
+
+        let me = self.shared.own_label();
+        log::warn!(id:% = Hex(id), index; "the snapshot of entry {index} was deleted, so member {me} writes a new one");
+        let _ = self.core.handle_snapshot_damaged(index); // a bare head was never on offer
+        self.tell_apply(ApplyJob::Snapshot(SnapshotNotice::DropContent(index)));
+        self.tell_apply(ApplyJob::Snapshot(SnapshotNotice::Wanted));
+    }
+
     pub(super) fn snapshot_failed(&mut self) {
         self.compaction.requests.failed(self.shared.now());
         let covered = self.core.snapshot_index();

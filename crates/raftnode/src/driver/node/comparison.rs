@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use oarlock_core::Role;
-use oarlock_core::driver::COMPARISON_LEVEL;
+use oarlock_core::driver::{COMPARISON_LEVEL, Hashes};
 use oarlock_wire::{ComparisonStep, Forward, ForwardKind, Payload};
 
 use super::Node;
@@ -13,15 +13,22 @@ use crate::driver::state::NodeState;
 /// The most attempts to get a fingerprint into the log. After that, the node waits for the next comparison.
 const TRIES: u32 = 5;
 
+/// The election timeouts between two attempts of a differing leader to hand over. Each blocks proposals for up to one.
+const HANDOVER_PAUSE: u32 = 10;
+
 pub(super) struct Comparisons {
     /// When this node, if it leads then, begins the next comparison.
     next: Instant,
+    /// When this node may next ask for one out of turn.
+    next_request: Instant,
+    next_handover: Instant,
     fingerprint: Option<OwnFingerprint>,
 }
 
 impl Comparisons {
     pub(super) fn new(shared: &NodeState) -> Self {
-        Self { next: shared.after(shared.config.comparison_interval), fingerprint: None }
+        let next = shared.after(shared.config.comparison_interval);
+        Self { next, next_request: shared.now(), next_handover: shared.now(), fingerprint: None }
     }
 
     pub(super) const fn begin_at(&mut self, time: Instant) {
@@ -38,7 +45,7 @@ impl Comparisons {
 #[derive(Clone, Copy, Debug)]
 struct OwnFingerprint {
     index: u64,
-    value: u64,
+    value: Hashes,
     tries: u32,
     due: Instant,
 }
@@ -54,15 +61,47 @@ impl Node {
         self.comparisons.next = self.shared.after(interval); // on followers too, which may lead by then
 
         let is_alone = self.core.cluster().members().count() < 2;
-        let is_useful = !is_alone || self.shared.has_uncompared_command.load(Ordering::Relaxed);
+        let service = self.shared.service.as_ref();
+        let is_useful = !is_alone
+            || service
+                .is_some_and(|service| service.has_uncompared_command.load(Ordering::Relaxed));
         let leads = self.core.vitals().role == Role::Leader;
-        let has_level = self.core.rises().applied().library >= COMPARISON_LEVEL;
+        let has_level = self.core.level_upgrades().applied().library >= COMPARISON_LEVEL;
         if leads && is_useful && has_level {
             self.propose_step(ComparisonStep::Begin);
         }
     }
 
-    pub(super) fn on_fingerprint(&mut self, index: u64, value: u64) {
+    /// Asks for the comparison that a service wants, and hands the leadership over if its state differs (V13).
+    pub(super) fn attend_to_service(&mut self, now: Instant) {
+        let Some(service) = &self.shared.service else { return };
+        let is_wanted = service.wants_comparison.load(Ordering::Relaxed);
+        let vitals = self.core.vitals();
+        if vitals.role != Role::Leader {
+            self.comparisons.next_handover = now;
+        }
+
+        let leads = vitals.role == Role::Leader && !self.core.is_transferring();
+        if leads
+            && now >= self.comparisons.next_handover
+            && service.state().is_some_and(|state| state.differs())
+        {
+            let found = self.shared.read(|published| published.comparison.difference.clone());
+            let named = found.unwrap_or_default().members;
+            if self.core.hand_over_to(|id| !named.contains(&id)) {
+                self.comparisons.next_handover =
+                    self.shared.after(self.shared.config.election_timeout() * HANDOVER_PAUSE);
+            }
+        }
+
+        if is_wanted && vitals.leader != 0 && now >= self.comparisons.next_request {
+            self.comparisons.next_request =
+                self.shared.after(self.shared.config.effective_request_timeout());
+            self.propose_step(ComparisonStep::Begin);
+        }
+    }
+
+    pub(super) fn on_fingerprint(&mut self, index: u64, value: Hashes) {
         self.comparisons.fingerprint =
             Some(OwnFingerprint { index, value, tries: 0, due: self.shared.now() });
     }
@@ -76,7 +115,8 @@ impl Node {
             known.index == own.index && !known.answered.contains(&self.shared.id)
         });
         if is_missing && own.tries < TRIES {
-            self.propose_step(ComparisonStep::Answer { index: own.index, fingerprint: own.value });
+            let Hashes { ordered: fingerprint, unordered } = own.value;
+            self.propose_step(ComparisonStep::Answer { index: own.index, fingerprint, unordered });
             let due = self.shared.after(self.shared.config.effective_request_timeout());
             self.comparisons.fingerprint =
                 Some(OwnFingerprint { tries: own.tries + 1, due, ..own });

@@ -54,6 +54,7 @@ impl Node {
             Control::SnapshotFailed => self.snapshot_failed(),
             Control::SnapshotAbandoned => self.snapshot_abandoned(),
             Control::SnapshotDamaged { index } => self.snapshot_damaged(index),
+            Control::SnapshotLost { index } => self.snapshot_lost(index),
             Control::Marked { mark, announcement } => {
                 fail_point!("raftAfterMarkSnap", self.shared.id);
                 let sent = self.out.snapshots.oldest();
@@ -74,12 +75,10 @@ impl Node {
             Control::MemberLists(answers) => self.add_discovered_peers(&answers),
             Control::Unwelcome(reason) => self.on_unwelcome(reason)?,
             Control::Failed(error) => self.ending.end(NodeEnd::Failed(error)),
-            Control::Hello { peer, term, hello, summary } => {
-                self.core.handle_hello(peer, term, &hello, summary.map(|summary| *summary));
-            }
+            Control::Hello { peer, hello } => self.core.handle_hello(peer, &hello),
             Control::Committed { index, term } => self.core.handle_committed(index, term),
             Control::LowIncarnation { needed } => {
-                if self.core.is_driven() {
+                if self.core.is_participating() {
                     self.submit(WriteJob::Incarnation(needed))?; // so that no proposal id is used twice (O22)
                 }
             }
@@ -109,8 +108,9 @@ impl Node {
             "member {:x} stops, because the other members object: {reason}",
             self.shared.id
         );
-        if let Unwelcome::Verdict { verdict, .. } = reason {
-            self.submit(WriteJob::Verdict(verdict))?; // a verdict outlasts a restart (M19)
+        self.listens_until = None; // so a refused founder never campaigns (M9)
+        if let Unwelcome::DirectoryVerdict { verdict, .. } = reason {
+            self.submit(WriteJob::DirectoryVerdict(verdict))?; // a verdict outlasts a restart (M19)
         }
 
         if matches!(reason, Unwelcome::Removed { .. }) {

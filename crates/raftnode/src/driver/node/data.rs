@@ -150,7 +150,7 @@ impl Node {
     }
 
     pub(super) fn holds_vote_promise(&self) -> bool {
-        self.core.is_bound()
+        self.core.holds_vote_promise()
     }
 
     fn message_refused(&mut self, from: u64, error: &StepError) {

@@ -1,15 +1,15 @@
 //! Handles events of the core: refusals, and changes of role and members.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oarlock_core::bootstrap::{Remedy, Unwelcome, Verdict};
+use oarlock_core::bootstrap::{DirectoryVerdict, Remedy, Unwelcome};
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{
     Event, NodeEnd, NodeError, ProposeError, Quarantine, ReadError, Role, RoleChange, Vitals,
 };
-use oarlock_logstore::LogError;
 
 use super::Node;
 use crate::driver::disk::writer::WriteJob;
@@ -28,7 +28,7 @@ impl Node {
                     self.waiters.members(id, result); // the change is in force, or refused (O8)
                     fail_point!("raftAfterAnswerChange", self.shared.id);
                 }
-                Event::MembersChanged => self.members_changed()?,
+                Event::MembersChanged => self.members_changed(),
                 Event::Promise { by, promise, enough } => self.log_promise(by, promise, enough),
                 Event::FollowerStuck { id, since } => self.follower_stuck(id, since),
                 Event::PromisesKept { longest } => {
@@ -38,7 +38,7 @@ impl Node {
                     );
                     self.submit(WriteJob::Promised(longest))?;
                 }
-                Event::SnapshotWanted(wish) => self.want_snapshot_for(wish.to),
+                Event::SnapshotWanted(wanted) => self.want_snapshot_for(wanted.to),
                 Event::Quarantined(quarantine) => self.quarantined(quarantine)?,
                 Event::Removed => self.removed(),
                 Event::Disagreement { index, reason } => {
@@ -87,10 +87,12 @@ impl Node {
         self.callers.reads.refuse_all(&ReadError::Quarantined);
 
         let Some(verdict) = verdict else { return Ok(()) };
-        if self.shared.ends_at_lost_entries && matches!(verdict, Verdict::LostEntries { .. }) {
+        if self.shared.ends_at_lost_entries
+            && matches!(verdict, DirectoryVerdict::LostEntries { .. })
+        {
             self.ending.end(NodeEnd::Failed(Arc::new(Unwelcome::by_verdict(id, verdict).into())));
         }
-        self.submit(WriteJob::Verdict(verdict)) // a verdict outlasts a restart (M19)
+        self.submit(WriteJob::DirectoryVerdict(verdict)) // a verdict outlasts a restart (M19)
     }
 
     /// Warns of the peers whose logs have diverged from this one, and has them compared again (M20).
@@ -103,8 +105,30 @@ impl Node {
                  started from older copies of their data. Keep all data directories, and start the other members; the \
                  side with a majority goes on. If neither has one, rescue the member whose data is wanted"
             );
-            self.out.peers.reconnect(&**self.out.transport(), peer);
+            self.reconnect(peer);
         }
+    }
+
+    fn reconnect(&mut self, peer: u64) {
+        let transport = Arc::clone(self.out.transport());
+        self.out.peers.reconnect(&*transport, peer);
+    }
+
+    /// Repeats what has failed for lack of a thread (O59).
+    pub(super) fn start_missing_threads(&mut self) {
+        let transport = Arc::clone(self.out.transport());
+        self.out.peers.add_pending(&*transport);
+        let _ = self.make_way_for_peers(); // the first failure was logged
+        #[cfg(feature = "metrics")]
+        self.shared.start_probing();
+    }
+
+    /// Heartbeats must not wait for the disk once there are peers (O12). Until the writer gets a thread, they do.
+    fn make_way_for_peers(&mut self) -> io::Result<()> {
+        let is_due = self.threads.writer.is_inline()
+            && !self.core.is_alone()
+            && self.core.configuration().contains(self.shared.id);
+        if is_due { self.threads.writer.make_way_for_peers() } else { Ok(()) }
     }
 
     fn log_promise(&self, by: u64, promise: Duration, enough: bool) {
@@ -148,7 +172,7 @@ impl Node {
         });
     }
 
-    fn members_changed(&mut self) -> Result<(), NodeError> {
+    fn members_changed(&mut self) {
         let before = self.shared.cluster();
         self.publish_members();
         let cluster = Arc::clone(self.core.cluster());
@@ -170,6 +194,11 @@ impl Node {
                 let name = self.shared.member_label(member.id);
                 log::log!(level, local_member:% = own; "member {name} has become a {role}");
             }
+            if before.member(member.id).is_some_and(|was| was.peer_urls != member.peer_urls) {
+                let name = self.shared.member_label(member.id);
+                let urls = member.peer_urls.join(",");
+                log::log!(level, local_member:% = own; "updated member {name}: its peer URLs are {urls}");
+            }
         }
 
         for member in before.members() {
@@ -179,28 +208,26 @@ impl Node {
         }
 
         self.shared.observer.members_changed(&cluster);
-        if !self.core.is_alone() && self.core.configuration().contains(self.shared.id) {
-            // Heartbeats must not wait for the disk from now on (O12).
-            self.threads.writer.make_way_for_peers().map_err(|source| {
-                NodeError::Log(LogError::Io { op: "start the writer thread", source })
-            })?;
+        if let Err(error) = self.make_way_for_peers() {
+            log::warn!(id:% = own; "heartbeats wait for the disk until the log's writer gets a thread: {error}");
         }
-        Ok(())
     }
 
     /// Publishes the data directory ids in the log, and reconnects the peers that were admitted with a different id, so
     /// that they are checked again (M1). The leader stays connected, because a later entry may name its current
     /// directory.
-    pub(super) fn publish_directory_ids(&self) {
-        let births = self.core.known_births();
-        if self.shared.read(|published| published.births == births) {
+    pub(super) fn publish_directory_ids(&mut self) {
+        let directory_ids = self.core.known_directory_ids();
+        if self.shared.read(|published| published.directory_ids == directory_ids) {
             return;
         }
 
-        self.shared.publish(|published| published.births.clone_from(&births));
-        for (peer, birth) in births {
-            if peer != self.core.vitals().leader && self.shared.links.has_other_birth(peer, birth) {
-                self.out.peers.reconnect(&**self.out.transport(), peer);
+        self.shared.publish(|published| published.directory_ids.clone_from(&directory_ids));
+        for (peer, directory_id) in directory_ids {
+            if peer != self.core.vitals().leader
+                && self.shared.links.has_other_directory_id(peer, directory_id)
+            {
+                self.reconnect(peer);
             }
         }
     }

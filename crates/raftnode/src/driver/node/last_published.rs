@@ -2,7 +2,7 @@
 
 use oarlock_core::driver::{Counters, HistoryState};
 use oarlock_core::{Core, Vitals};
-use oarlock_wire::levels::Rises;
+use oarlock_wire::levels::LevelUpgrades;
 
 /// The vitals, the durable index, whether the node leads alone, and the history.
 type Progress = (Vitals, u64, bool, HistoryState);
@@ -14,9 +14,9 @@ pub(super) struct LastPublished {
     /// The term in which this node leads, and the leader.
     leadership: (Option<u64>, u64),
     /// The entries that raise the levels.
-    rises: Rises,
+    level_upgrades: LevelUpgrades,
     /// The data directory ids whose entries are not applied.
-    unapplied_births: Vec<(u64, u64)>,
+    unapplied_directory_ids: Vec<(u64, u64)>,
     counted: CoreCounts,
 }
 
@@ -32,8 +32,8 @@ impl LastPublished {
         Self {
             progress: None,
             leadership: (None, 0),
-            rises: core.rises().clone(),
-            unapplied_births: Vec::new(),
+            level_upgrades: core.level_upgrades().clone(),
+            unapplied_directory_ids: Vec::new(),
             counted: CoreCounts::default(),
         }
     }
@@ -51,19 +51,19 @@ impl LastPublished {
         std::mem::replace(&mut self.leadership, leadership) != leadership
     }
 
-    pub(super) fn update_rises(&mut self, rises: &Rises) -> bool {
-        if self.rises == *rises {
+    pub(super) fn update_level_upgrades(&mut self, level_upgrades: &LevelUpgrades) -> bool {
+        if self.level_upgrades == *level_upgrades {
             return false;
         }
-        self.rises.clone_from(rises);
+        self.level_upgrades.clone_from(level_upgrades);
         true
     }
 
-    pub(super) fn update_births(&mut self, births: &[(u64, u64)]) -> bool {
-        if self.unapplied_births == births {
+    pub(super) fn update_directory_ids(&mut self, directory_ids: &[(u64, u64)]) -> bool {
+        if self.unapplied_directory_ids == directory_ids {
             return false;
         }
-        self.unapplied_births = births.to_vec();
+        self.unapplied_directory_ids = directory_ids.to_vec();
         true
     }
 

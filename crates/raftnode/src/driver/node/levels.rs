@@ -57,7 +57,7 @@ impl Node {
         }
 
         let Self { core, shared, .. } = self;
-        let from = core.rises().applied();
+        let from = core.level_upgrades().applied();
         let connected = shared.connected(&core.configuration().ids());
         let to = levels::raise(core, &mut shared.gate.lock(), &shared.config, |id| {
             connected.contains(&id)
@@ -73,11 +73,11 @@ impl Node {
     /// Publishes the levels if they have changed in the log or in its applied part. From then on, they decide which
     /// peers are admitted, and what is sent to them (L2).
     pub(super) fn publish_levels(&mut self) {
-        let has_changed = self.last_published.update_rises(self.core.rises());
+        let has_changed = self.last_published.update_level_upgrades(self.core.level_upgrades());
         if !has_changed {
             return;
         }
-        self.shared.gate.lock().follow(self.core.rises());
+        self.shared.gate.lock().follow(self.core.level_upgrades());
 
         let cluster = Arc::clone(self.core.cluster());
         let levels = cluster.levels();

@@ -22,14 +22,14 @@ impl Node {
         let timeout = self.shared.config.election_timeout();
         let has_leader = self.core.vitals().leader != 0;
         let is_off = timeout.is_zero() || self.shared.is_hosted(); // a host knows where its peers are
-        if is_off || !self.peer_discovery.is_due(has_leader, timeout, now) {
+        if is_off || !self.peer_discovery.poll_due(has_leader, timeout, now) {
             return;
         }
 
         let members = self.core.cluster().members().map(|member| member.id);
         let others: Vec<_> =
             members.filter_map(|id| Some((id, self.out.peers.urls(id)?.to_vec()))).collect();
-        if others.is_empty() || !self.core.is_driven() {
+        if others.is_empty() || !self.core.is_participating() {
             return;
         }
 
@@ -55,7 +55,7 @@ impl Node {
 
 /// Asks the `others` at their URLs, and reports their answers to the node.
 fn ask_for_members(shared: &NodeState, others: &[(u64, Vec<String>)], election_timeout: Duration) {
-    let Some(transport) = shared.transport.get() else { return };
+    let Some(transport) = shared.transport.share() else { return };
     let timeout = answer_timeout(election_timeout);
     let answers = ask_all(others, |(id, urls)| {
         transport.query(*id, urls, QUERY_MEMBERS, Bytes::new(), timeout)

@@ -43,7 +43,7 @@ impl Node {
     pub(super) fn unpublished(&self) -> Vec<AttributeUpdate> {
         let Some(member) = self.core.cluster().member(self.shared.id) else { return Vec::new() };
         let (wanted, _) = self.shared.attributes.get();
-        let update = Attributes::unpublished(wanted, member, self.shared.birth, &self.core);
+        let update = Attributes::unpublished(wanted, member, self.shared.directory_id, &self.core);
         self.unpublished_profile().into_iter().chain(update).collect()
     }
 
@@ -51,7 +51,7 @@ impl Node {
     pub(super) fn publish_attributes(&mut self, now: Instant) {
         if now < self.publisher.due
             || self.ending.hand_over_until.is_some()
-            || !self.core.is_driven()
+            || !self.core.is_participating()
         {
             return;
         }

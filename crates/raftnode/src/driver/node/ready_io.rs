@@ -32,7 +32,7 @@ impl Node {
     /// Does all work that the core has, after an input.
     pub(super) fn poll(&mut self) -> Result<(), NodeError> {
         let backpressure = self.backpressure();
-        self.core.set_pressure(backpressure);
+        self.core.set_backpressure(backpressure);
         // A host shares its syncs among groups, and a sole member's loop takes no proposals while it syncs.
         self.core.set_group_commit(self.threads.writer.has_thread() && !self.ending.is_due());
         if self.core.could_begin_history() && !self.ticker.is_inert() {
@@ -71,8 +71,9 @@ impl Driver for Node {
 
     fn prepare(&mut self, effects: &mut Effects) -> WriteHint {
         self.publish_levels(); // before anything is sent
-        let have_births_changed = self.last_published.update_births(self.core.unapplied_births());
-        if have_births_changed {
+        let have_directory_ids_changed =
+            self.last_published.update_directory_ids(self.core.unapplied_directory_ids());
+        if have_directory_ids_changed {
             self.publish_directory_ids();
         }
         if !self.ticker.is_inert() {

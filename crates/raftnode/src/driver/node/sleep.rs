@@ -4,7 +4,7 @@ use oarlock_core::NodeError;
 use oarlock_core::driver::ticker::Ticker;
 
 use super::Node;
-use crate::driver::runtime::Standing;
+use crate::driver::runtime::LivenessInput;
 
 #[derive(Debug, Default)]
 pub(super) struct Sleep {
@@ -39,9 +39,9 @@ impl Node {
 
         let vitals = self.core.vitals();
         let core = &mut self.core;
-        let standing = Standing {
+        let standing = LivenessInput {
             term: vitals.term,
-            leader: if core.is_driven() { vitals.leader } else { 0 },
+            leader: if core.is_participating() { vitals.leader } else { 0 },
             cluster: core.cluster(),
             configuration: core.configuration(),
             has_unapplied_change: core.has_unapplied_change(),

@@ -1,5 +1,6 @@
 //! Ends a node in order, and within time limits (O14). [`Node::finish`] defines the order.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -8,6 +9,7 @@ use oarlock_core::util::chain::Chain;
 use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{Event, NodeEnd, ProposeError, ReadError, Role, TransferError};
+use oarlock_transport::Transport;
 
 use super::{Node, Threads, status};
 use crate::driver::inbox::input::Data;
@@ -98,6 +100,10 @@ impl Node {
             }
         }
         self.threads.stop.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn transport(&self) -> &Arc<dyn Transport> {
+        self.out.transport()
     }
 
     /// Stops the transport, and discards further reports of the other threads.

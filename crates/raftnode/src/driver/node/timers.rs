@@ -8,6 +8,7 @@ use oarlock_membership::quorum;
 use super::Node;
 use super::sleep::Activity;
 use crate::driver::state::questions::DEADLINE_GRAIN;
+use crate::log;
 
 /// How long a starting node waits for a majority to connect before it gives up on an early election; as in etcd.
 pub(super) const EARLY_ELECTION: Duration = Duration::from_secs(5);
@@ -15,6 +16,8 @@ pub(super) const EARLY_ELECTION: Duration = Duration::from_secs(5);
 pub(super) const EARLY_ELECTION_POLL: Duration = Duration::from_millis(50);
 /// The longest sleep of the node thread.
 pub(super) const IDLE: Duration = Duration::from_secs(1);
+/// The shortest pause of the node thread that is logged, however short the election timeout is.
+const STANDSTILL: Duration = Duration::from_secs(1);
 
 impl Node {
     pub(super) fn next_wake(&self) -> Instant {
@@ -37,6 +40,7 @@ impl Node {
         wake_by(self.shared.questions.any().then(|| self.next_questions.max(now)));
         wake_by(self.out.snapshots.next_due());
         wake_by(self.early_election.map(|_| now + EARLY_ELECTION_POLL));
+        wake_by(self.listens_until);
         wake_by(self.ending.hand_over_until);
         wake_by(self.ending.is_removed().then(|| now + EARLY_ELECTION_POLL));
         wake_by(stall.filter(|at| *at > now && !self.ticker.is_inert()));
@@ -44,6 +48,7 @@ impl Node {
     }
 
     pub(super) fn on_time(&mut self, now: Instant) {
+        self.end_founding_wait(now);
         self.on_tick(now);
         self.check_stalls(now);
 
@@ -67,6 +72,7 @@ impl Node {
             self.begin_comparison(now);
         }
         self.propose_fingerprint(now);
+        self.attend_to_service(now);
 
         if let Some(until) = self.ending.hand_over_until {
             if now >= until || self.core.vitals().role != Role::Leader {
@@ -76,6 +82,15 @@ impl Node {
             }
         }
         self.ending.end_if_removed(now, !self.backlog.is_writing() && self.held.is_empty());
+    }
+
+    /// Lets a sole founder campaign, once no peer has dialled it for the founding delay (M9).
+    fn end_founding_wait(&mut self, now: Instant) {
+        if self.listens_until.take_if(|until| now >= *until).is_some() {
+            self.shared.founding.end();
+            self.core.hold_campaigns(false);
+            self.core.handle_campaign();
+        }
     }
 
     /// Sends the waiting questions that are due to the present leader (O33).
@@ -125,6 +140,8 @@ impl Node {
 
         if was_postponed {
             self.out.heartbeats.reset();
+        } else {
+            self.warn_of_standstill(skipped);
         }
         for _ in 0..ticks {
             let activity = self.act_on_liveness();
@@ -138,9 +155,24 @@ impl Node {
             self.tick_with_shared_backoff();
         }
 
-        self.out.send(self.core.last_words(), self.core.gone()); // tells the others of the commit (O19)
+        self.out.send(self.core.final_heartbeats(), self.core.gone()); // tells the others of the commit (O19)
         self.after_ticks();
         self.shared.counters.ticks_skipped.add(skipped);
+    }
+
+    /// After a long pause, connections time out and elections begin, for which the log would blame the peers.
+    fn warn_of_standstill(&self, skipped_ticks: u64) {
+        let config = &self.shared.config;
+        let pause = config
+            .heartbeat_interval
+            .saturating_mul(u32::try_from(skipped_ticks).unwrap_or(u32::MAX));
+        if pause > config.election_timeout().max(STANDSTILL) && !self.shared.is_hosted() {
+            log::warn!(
+                "member {} stood still for {pause:.1?}, which explains timeouts around this line: check whether its \
+                 process or machine was suspended, or lacks processor time, memory or a fast disk",
+                self.shared.own_label()
+            );
+        }
     }
 
     /// Tells the core of a new connection with its leader, after which it repeats lost forwards (O54).

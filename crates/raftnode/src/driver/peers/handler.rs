@@ -1,35 +1,40 @@
-//! The handler for the transport, and the transport's list of peers.
+//! The handler for the transport.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use oarlock_admission::Fitness;
-use oarlock_core::Vitals;
-use oarlock_core::bootstrap::Recovered;
 use oarlock_core::driver::{Acknowledged, handshake};
 use oarlock_core::util::hex::Hex;
-use oarlock_membership::{Cluster, Member};
-use oarlock_transport::{FrameFault, Handler, Lane, PeerInfo, Refusal, Transport};
-use oarlock_wire::{self as wire, Abilities, HelloExtension, Inbound, LogSummary};
-use parking_lot::Mutex;
+use oarlock_transport::{FrameFault, Handler, Lane, PeerInfo, Refusal};
+use oarlock_wire::{self as wire, Hello, Inbound};
+use parking_lot::{Mutex, RwLock};
 
-use super::readiness;
 use crate::driver::inbox::input::{Control, Data};
 use crate::driver::snapshots;
-use crate::driver::state::url_overrides::UrlOverrides;
 use crate::driver::state::{NodeState, Published};
 use crate::log;
 
-/// Answers queries of kinds that the node does not know; see [`NodeBuilder::queries`](crate::NodeBuilder::queries).
-pub(crate) type Queries = Arc<dyn Fn(&str, Bytes) -> Option<Bytes> + Send + Sync>;
+/// The limit of remembered handshakes. Members are few, but any process can dial and claim any id.
+const MAX_HANDSHAKES: usize = 4096;
+
+const NO_HANDSHAKE: &str = "the transport delivers for a peer that was not admitted: give the result of the peer's \
+    `Handler::hello` to `Handler::admit` first, and deliver nothing if that fails";
+
+#[derive(Clone, Copy, PartialEq)]
+enum Handshake {
+    Admitted,
+    Refused,
+}
 
 /// The transport's [`Handler`]. Called on the transport's threads; only receiving a snapshot blocks.
 pub(crate) struct PeerHandler {
     shared: Arc<NodeState>,
-    queries: Option<Queries>,
+    /// The result of each peer's last handshake. Only admitted peers are heard (M1).
+    handshakes: RwLock<BTreeMap<u64, Handshake>>,
     /// Locked while a snapshot is received, so that only one is received at a time.
     receiving: Mutex<()>,
     /// The URLs of peers that connected while the transport was being started, and are no known members.
@@ -37,8 +42,13 @@ pub(crate) struct PeerHandler {
 }
 
 impl PeerHandler {
-    pub(crate) fn new(shared: Arc<NodeState>, queries: Option<Queries>) -> Self {
-        Self { shared, queries, receiving: Mutex::new(()), unlisted: Mutex::default() }
+    pub(crate) fn new(shared: Arc<NodeState>) -> Self {
+        Self {
+            shared,
+            handshakes: RwLock::default(),
+            receiving: Mutex::new(()),
+            unlisted: Mutex::default(),
+        }
     }
 
     /// Adds the unlisted peers to the transport, once the transport is set. A member that is behind must be able to
@@ -57,47 +67,32 @@ impl PeerHandler {
     }
 
     /// Whether a peer may connect to this node.
-    fn check_peer(&self, peer: &PeerInfo) -> Result<HelloExtension, Refusal> {
+    fn check_peer(&self, peer: &PeerInfo) -> Result<Hello, Refusal> {
         let (cluster, known) = self
             .shared
             .read(|published| (Arc::clone(&published.cluster), known_peer(published, peer.id)));
-        let (hello, extension) =
-            handshake::check_hello(&peer.hello, known, |extension: &HelloExtension| {
-                self.may_have_grown(peer, extension.start_nonce)
-            })?;
-        handshake::check_max_learners(&extension, &cluster)?;
+        let hello = handshake::check_hello(&peer.hello, known, |hello| {
+            self.shared.is_admitted(peer.id, hello.start_nonce)
+        })?;
+        handshake::check_max_learners(&hello, &cluster)?;
 
         let is_member = cluster.member(peer.id).is_some();
         if !is_member && !peer.urls.is_empty() {
             self.unlisted.lock().insert(peer.id, peer.urls.clone());
             self.add_unlisted();
         }
-        handshake::check_levels(peer, is_member, &mut self.shared.gate.lock())?;
+        handshake::check_levels(peer, hello.levels(), is_member, &mut self.shared.gate.lock())?;
 
         // During its replay, this member knows few of its own peers.
-        let is_unlisted =
-            !is_member && self.shared.read(|published| !published.births.contains_key(&peer.id));
-        if is_unlisted && extension.is_settled && extension.history == known.history.settled() {
+        let is_unlisted = !is_member
+            && self.shared.read(|published| !published.directory_ids.contains_key(&peer.id));
+        if is_unlisted && hello.is_settled && hello.history == known.history.settled() {
             self.shared.note_unlisted_fellow();
         }
 
-        let abilities = Abilities::of(peer.hello.clone()).unwrap_or_default(); // it was decoded above
-        self.shared.links.record_abilities(peer, abilities);
-        self.shared.links.record_birth(peer.id, hello.birth);
-        self.compare_logs(peer, hello.term, extension);
-        Ok(extension)
-    }
-
-    /// Whether this start of the peer was admitted before, and so may have acknowledged more entries since it sent its
-    /// hello.
-    fn may_have_grown(&self, peer: &PeerInfo, start_nonce: u64) -> bool {
-        // A member that reads only library level 0 sends no start nonce. For such a member, a connection in use
-        // counts, even if it may be of an earlier start.
-        if start_nonce == 0 {
-            let transport = self.shared.transport.get();
-            return transport.is_some_and(|transport| transport.active_since(peer.id).is_some());
-        }
-        self.shared.is_admitted(peer.id, start_nonce)
+        self.shared.links.record_directory_id(peer.id, hello.directory_id);
+        self.compare_logs(peer.id, &hello);
+        Ok(hello)
     }
 
     /// Decodes a message for the node thread. Handles other messages itself.
@@ -130,43 +125,57 @@ impl PeerHandler {
     }
 
     fn pass_on(&self, messages: impl IntoIterator<Item = Data>) {
-        self.check_handshake();
         let dropped = self.shared.inbox.with_caller_runs(|inbox| inbox.messages(messages));
         if dropped > 0 {
             self.shared.counters.messages_shed.add(dropped); // as if the network had lost them
         }
     }
 
-    /// Reports a transport that delivers messages before any handshake (M1). The messages are still accepted, for
-    /// compatibility with such transports.
-    fn check_handshake(&self) {
-        let shared = &self.shared;
-        if shared.handshake_seen.load(Ordering::Acquire) {
-            return;
+    fn note_admitted(&self, peer: u64) {
+        let mut handshakes = self.handshakes.write();
+        if handshakes.len() >= MAX_HANDSHAKES {
+            handshakes.retain(|id, _| self.is_member(*id));
+        }
+        handshakes.insert(peer, Handshake::Admitted);
+    }
+
+    /// Ends the admission of a refused peer, unless it is connected: the refused process then only has the same id.
+    fn note_refused(&self, peer: u64) {
+        let transport = self.shared.transport.get();
+        if transport.and_then(|transport| transport.active_since(peer)).is_none() {
+            self.handshakes.write().entry(peer).and_modify(|last| *last = Handshake::Refused);
+        }
+    }
+
+    /// Refuses what arrives without a handshake, because a member that has lost its disk could vote again (M1).
+    fn check_admitted(&self, peer: u64) -> Result<(), FrameFault> {
+        match self.handshakes.read().get(&peer) {
+            Some(Handshake::Admitted) => return Ok(()),
+            // A lane that was admitted before may still deliver, which is no fault of the transport.
+            Some(Handshake::Refused) => {
+                return Err(FrameFault::Impossible {
+                    reason: "the peer was not admitted again".into(),
+                });
+            }
+            None => {}
         }
 
-        let was_reported = shared.handshake_skipped.swap(true, Ordering::Relaxed);
+        let was_reported = self.shared.handshake_skipped.swap(true, Ordering::Relaxed);
         if !was_reported {
-            log::error!(
-                id:% = Hex(shared.id);
-                "the transport delivers messages without a handshake, so a member that lost its disk would not be \
-                 refused, and acknowledged writes could be lost: give the result of the peer's `Handler::hello` to \
-                 `Handler::admit` first, as the documentation of `Transport` says"
-            );
+            log::error!(id:% = Hex(self.shared.id); "the messages of member {} are refused: {NO_HANDSHAKE}", Hex(peer));
         }
+        Err(FrameFault::Impossible { reason: NO_HANDSHAKE.into() })
     }
 
     /// Asks the node to compare the peer's log with its own, and to check that it still has every entry that it
     /// acknowledged to this peer. Only the node thread can tell, because the published values may be outdated.
     /// Without a settled history id, it needs every hello, to know which peers know its directory (M19).
-    fn compare_logs(&self, peer: &PeerInfo, term: u64, hello: HelloExtension) {
+    fn compare_logs(&self, peer: u64, hello: &Hello) {
         let is_needed = |own: &Published| {
             own.summary.is_some() || !own.history.is_settled || hello.acknowledged > own.durable
         };
         if self.shared.read(is_needed) {
-            let hello = Box::new(hello);
-            let summary = LogSummary::of(&peer.hello).map(Box::new);
-            self.shared.inbox.control(Control::Hello { peer: peer.id, term, hello, summary });
+            self.shared.inbox.control(Control::Hello { peer, hello: Box::new(hello.clone()) });
         }
     }
 }
@@ -181,7 +190,7 @@ fn known_peer(published: &Published, peer: u64) -> handshake::KnownPeer {
     handshake::KnownPeer {
         is_removed: published.removed.contains(&peer),
         history: published.history,
-        birth: published.births.get(&peer).copied(),
+        directory_id: published.directory_ids.get(&peer).copied(),
         acknowledged,
     }
 }
@@ -194,7 +203,7 @@ impl Handler for PeerHandler {
             let acknowledged = shared.acknowledged_by_writer.load(Ordering::SeqCst);
             let own = handshake::LocalNode {
                 id: shared.id,
-                birth: shared.birth,
+                directory_id: shared.directory_id,
                 start_nonce: shared.start_nonce,
                 vitals: published.vitals,
                 history: published.history,
@@ -203,26 +212,34 @@ impl Handler for PeerHandler {
                 cluster: &published.cluster,
                 matched: &published.matched,
                 matched_term: published.matched_term,
-                births: &published.births,
+                directory_ids: &published.directory_ids,
             };
             own.hello(peer, levels)
         })
     }
 
     fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
-        self.shared.handshake_seen.fetch_or(!peer.hello.is_empty(), Ordering::Release);
+        if self.shared.founding.is_listening() {
+            self.shared.refuse_bootstrap(peer, self.shared.id);
+            return Err(Refusal::Busy);
+        }
 
         let checked = self.check_peer(peer);
         match &checked {
-            Ok(extension) => {
-                self.shared.link_admitted(peer.id, peer.max_frame, extension.start_nonce);
+            Ok(hello) => {
+                self.shared.link_admitted(peer.id, peer.max_frame, hello.start_nonce);
+                self.note_admitted(peer.id);
             }
-            Err(refusal) => self.shared.link_refused(peer.id, false, refusal),
+            Err(refusal) => {
+                self.shared.link_refused(peer.id, false, refusal);
+                self.note_refused(peer.id);
+            }
         }
 
         let is_alone = self.shared.cluster().members().all(|member| member.id == self.shared.id);
         if is_alone || matches!(checked, Err(Refusal::Rejected { .. })) {
-            let _ = self.shared.check_membership(is_alone.then_some(peer)); // the next handshake tries again
+            let unlisted = is_alone.then_some((peer, self.shared.id));
+            let _ = self.shared.check_membership(unlisted); // the next handshake tries again
         }
         checked.map(drop)
     }
@@ -239,6 +256,7 @@ impl Handler for PeerHandler {
         head: Bytes,
         payloads: Vec<Bytes>,
     ) -> Result<(), FrameFault> {
+        self.check_admitted(from)?;
         self.pass_on(self.decode(from, head, payloads)?);
         Ok(())
     }
@@ -249,6 +267,10 @@ impl Handler for PeerHandler {
         _lane: Lane,
         messages: Vec<(Bytes, Vec<Bytes>)>,
     ) -> Vec<FrameFault> {
+        if let Err(fault) = self.check_admitted(from) {
+            return vec![fault; messages.len()];
+        }
+
         let mut decoded = Vec::with_capacity(messages.len());
         let mut faults = Vec::new();
         for (head, payloads) in messages {
@@ -268,6 +290,8 @@ impl Handler for PeerHandler {
         len: u64,
         content: &mut dyn Read,
     ) -> Result<(), Refusal> {
+        self.check_admitted(from)
+            .map_err(|fault| Refusal::Protocol { reason: fault.to_string() })?;
         let message = wire::decode_snapshot(head)
             .map_err(|error| Refusal::Protocol { reason: error.to_string() })?;
         let Some(_one) = self.receiving.try_lock() else { return Err(Refusal::Busy) };
@@ -287,18 +311,25 @@ impl Handler for PeerHandler {
         let _ = self.shared.inbox.data(Data::Refused { peer, refusal: refusal.clone() }); // will be reported again
     }
 
-    fn misdirected(&self, peer: &PeerInfo, _member: u64) {
-        // The peer may be looking for this member's successor (M20).
+    fn misdirected(&self, peer: &PeerInfo, member: u64) {
+        if self.shared.founding.is_listening() {
+            return self.shared.refuse_bootstrap(peer, member);
+        }
+
+        // The peer may be looking for this member's successor (M20), or for this founder under earlier ids (M9).
         let cluster = self.shared.cluster();
         let is_sole_voter = cluster.voters().all(|voter| voter.id == self.shared.id);
-        if peer.cluster == cluster.id() && is_sole_voter {
-            let _ = self.shared.check_membership(Some(peer)); // the next handshake tries again
+        let is_concerned =
+            peer.cluster == cluster.id() || self.shared.may_have_bootstrapped(peer.cluster, member);
+        if is_concerned && is_sole_voter {
+            let _ = self.shared.check_membership(Some((peer, member))); // the next handshake tries again
         }
     }
 
     fn members(&self) -> Option<Bytes> {
         let cluster = self.shared.read(Published::report);
-        (cluster.members().len() > 0).then(|| cluster.encode().into())
+        let has_begun = cluster.members().len() > 0 && !self.shared.founding.is_listening();
+        has_begun.then(|| cluster.encode().into())
     }
 
     fn query(&self, kind: &str, payload: Bytes) -> Option<Bytes> {
@@ -308,181 +339,17 @@ impl Handler for PeerHandler {
         if kind == Fitness::QUERY {
             return Some(Fitness::answer(&self.shared.vitals()));
         }
-        if kind == readiness::QUERY {
-            return self.shared.read(|published| readiness::answer(published, &payload));
-        }
-        self.queries.as_ref().and_then(|queries| queries(kind, payload))
-    }
-}
-
-/// The peers that were added to the transport, with their URLs.
-#[derive(Debug, Default)]
-pub(crate) struct TransportPeers {
-    peers: BTreeMap<u64, Vec<String>>,
-    /// This member's own URLs, as last applied.
-    own_urls: Vec<String>,
-    url_overrides: UrlOverrides,
-    replay: Option<Replay>,
-}
-
-/// The time in which the applied members may be older than those known at the start. Their URLs are not dialled, since
-/// another cluster may be there by now, or the original of a cloned one (M8).
-#[derive(Debug, Default)]
-struct Replay {
-    /// The last applied record of each member, also of an outgoing voter, which the cluster no longer lists.
-    deferred: BTreeMap<u64, Member>,
-    /// The deferred members that have sent a message.
-    senders: BTreeSet<u64>,
-    /// The highest commit index that a peer has sent, if this member has started empty. Its first snapshot or batch
-    /// may hold its addition, and still be older than its contacts.
-    peers_commit: Option<u64>,
-    /// The commit index at the time when this member's own addition was applied.
-    end: Option<u64>,
-}
-
-impl TransportPeers {
-    pub(crate) fn new(url_overrides: UrlOverrides) -> Self {
-        Self { url_overrides, ..Self::default() }
-    }
-
-    pub(crate) fn ids(&self) -> impl Iterator<Item = u64> + '_ {
-        self.peers.keys().copied()
-    }
-
-    pub(crate) fn contains(&self, id: u64) -> bool {
-        self.peers.contains_key(&id)
-            || self.replay.as_ref().is_some_and(|replay| replay.deferred.contains_key(&id))
-    }
-
-    /// The URLs at which a peer is dialled.
-    pub(crate) fn urls(&self, id: u64) -> Option<&[String]> {
-        self.peers.get(&id).map(Vec::as_slice)
-    }
-
-    pub(crate) const fn is_replaying(&self) -> bool {
-        self.replay.is_some()
-    }
-
-    /// Adds the latest members that are known at the start, and defers those that the log is about to list.
-    pub(crate) fn begin_replay(&mut self, transport: &dyn Transport, recovered: &Recovered) {
-        self.add(recovered.id, transport, recovered.latest_members().into_iter());
-        let deferred = recovered.contacts.iter().map(|member| (member.id, member.clone()));
-        let peers_commit = (recovered.hard_state.commit == 0).then_some(0);
-        self.replay =
-            Some(Replay { deferred: deferred.collect(), peers_commit, ..Replay::default() });
-    }
-
-    /// Notes that a peer has sent a Raft message with this commit index, and needs an answer even during the replay.
-    pub(crate) fn note_sender(&mut self, id: u64, commit: u64) {
-        let Some(replay) = &mut self.replay else { return };
-        replay.peers_commit = replay.peers_commit.map(|known| known.max(commit));
-        if replay.deferred.contains_key(&id) {
-            replay.senders.insert(id);
-        }
-    }
-
-    /// Adds the deferred members if the replay, which has led to `cluster` so far, has ended.
-    pub(crate) fn track_replay(
-        &mut self,
-        own: u64,
-        transport: &dyn Transport,
-        cluster: &Cluster,
-        vitals: &Vitals,
-    ) {
-        let Some(mut replay) = self.replay.take() else { return };
-        if cluster.has_listed(own) {
-            replay.end.get_or_insert(vitals.commit.max(replay.peers_commit.unwrap_or(0)));
-        }
-
-        if replay.end.is_some_and(|end| vitals.applied >= end) {
-            return self.add(own, transport, replay.deferred.values().cloned());
-        }
-
-        // A joiner's contacts may lack the member that leads, or that needs its vote.
-        if vitals.applied >= vitals.commit {
-            replay.senders.retain(|id| !self.peers.contains_key(id));
-            let senders = std::mem::take(&mut replay.senders);
-            let members = senders.iter().filter_map(|id| replay.deferred.get(id)).cloned();
-            self.add(own, transport, members);
-        }
-        self.replay = Some(replay);
-    }
-
-    /// Adds these members to the transport, or updates their URLs. Skips a member that has this member's own URLs: this
-    /// one has replaced it, and the log before the replacement still lists it.
-    pub(crate) fn add(
-        &mut self,
-        own: u64,
-        transport: &dyn Transport,
-        members: impl Iterator<Item = Member> + Clone,
-    ) {
-        if let Some(listed) = members.clone().find(|member| member.id == own) {
-            self.own_urls = listed.peer_urls;
-        }
-
-        for member in members.filter(|member| member.id != own && !member.peer_urls.is_empty()) {
-            let urls = self.url_overrides.urls_to_dial(&member);
-            let is_replaced = urls.iter().all(|url| self.own_urls.contains(url));
-            if is_replaced || self.peers.get(&member.id) == Some(&urls) {
-                continue;
-            }
-
-            match transport.add_peer(member.id, &urls) {
-                Ok(()) => {
-                    self.peers.insert(member.id, urls);
-                }
-                Err(error) => {
-                    let peer = Hex(member.id);
-                    log::warn!(
-                        "member {peer} cannot be reached: {error}; correct its peer URLs, or remove it"
-                    );
-                }
-            }
-        }
-    }
-
-    /// Closes the connections with a peer, so that it has to pass a handshake again.
-    pub(crate) fn reconnect(&self, transport: &dyn Transport, id: u64) {
-        transport.remove_peer(id);
-        if let Some(urls) = self.peers.get(&id) {
-            let _ = transport.add_peer(id, urls); // it has accepted these URLs before
-        }
-    }
-
-    /// Adds the members to the transport, or defers them during the replay, and removes the removed ones.
-    pub(crate) fn follow(
-        &mut self,
-        own: u64,
-        transport: &dyn Transport,
-        cluster: &Cluster,
-        removed: &BTreeSet<u64>,
-    ) {
-        let members = cluster.members().cloned();
-        match &mut self.replay {
-            Some(replay) => replay.deferred.extend(members.map(|member| (member.id, member))),
-            None => self.add(own, transport, members),
-        }
-
-        for id in removed {
-            let was_deferred =
-                self.replay.as_mut().is_some_and(|replay| replay.deferred.remove(id).is_some());
-            let was_added = self.peers.remove(id).is_some();
-            if was_added || was_deferred {
-                transport.remove_peer(*id);
-            }
-        }
+        self.shared.queries.get().and_then(|queries| queries(kind, payload))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use oarlock_core::bootstrap::{Boot, boot};
-    use oarlock_core::{Config, NoObserver, Role};
+    use oarlock_core::{Config, NoObserver};
     use oarlock_logstore::{MemSnapshots, MemStore};
-    use oarlock_membership::{Change, Levels};
-    use oarlock_transport::{Identity, MemNetwork};
-    use oarlock_wire::Hello;
-    use oarlock_wire::levels::{Gate, Rises};
+    use oarlock_membership::{Cluster, Levels};
+    use oarlock_wire::levels::{LevelGate, LevelUpgrades};
 
     use super::*;
     use crate::driver::state::NodeOptions;
@@ -495,101 +362,59 @@ mod tests {
         let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
         let recovered = boot(&mut log, &snapshots, &Boot::New { id, cluster }).expect("it boots");
         let (snapshots, observer) = (Arc::new(snapshots), Arc::new(NoObserver));
-        let gate = Gate::new(Levels::ZERO, Rises::default());
+        let gate = LevelGate::new(Levels::ZERO, LevelUpgrades::default());
         let options = NodeOptions::default();
         let shared =
             NodeState::new(Config::new(), &recovered, snapshots, observer, gate, options, None)
                 .expect("no directory is marked");
-        (PeerHandler::new(Arc::new(shared), None), peer)
+        (PeerHandler::new(Arc::new(shared)), peer)
+    }
+
+    fn current_hello() -> Hello {
+        Hello { reads_questions: true, ..Hello::default() }
     }
 
     #[test]
-    fn a_member_that_was_replaced_at_the_same_url_is_not_dialled() {
-        let list = [("a", ["http://h1:1"]), ("b", ["http://h2:1"]), ("c", ["http://h3:1"])];
-        let mut cluster = Cluster::from_initial("t", &list).expect("valid");
-        let [a, b, c] =
-            ["a", "b", "c"].map(|name| cluster.member_by_name(name).expect("listed").id);
-        let transport = MemNetwork::new(1).endpoint(Identity::new(1, 7));
-        let mut known = TransportPeers::default();
-        let own = Member { id: 7, peer_urls: vec!["http://h2:1".into()], ..Member::default() };
-        known.add(7, &transport, cluster.members().cloned().chain([own]));
-        cluster.apply(&Change::Remove(c)).expect("it is there");
-        known.follow(7, &transport, &cluster, &BTreeSet::from([c]));
-        assert_eq!(known.ids().collect::<Vec<_>>(), [a], "{b:x} was replaced, {c:x} removed");
-    }
-
-    #[test]
-    fn a_member_that_has_moved_is_dialled_at_its_new_urls_first_and_at_those_of_the_log() {
-        let mut cluster = Cluster::from_initial("t", &[("a", ["http://old:1"])]).expect("valid");
-        let a = cluster.member_by_name("a").expect("listed").id;
-        let transport = MemNetwork::new(1).endpoint(Identity::new(1, 7));
-        let mut known =
-            TransportPeers::new(UrlOverrides(Arc::new(|_| vec!["http://new:1".into()])));
-        for (listed, dialled) in [
-            ("http://old:1", "http://new:1,http://old:1"),
-            ("http://new:1", "http://new:1"),
-            ("http://later:1", "http://new:1,http://later:1"),
-        ] {
-            cluster.update_peer_urls(a, &[listed.into()]).expect("a member");
-            known.follow(1, &transport, &cluster, &BTreeSet::new());
-            assert_eq!(known.peers[&a].join(","), dialled, "M8");
-        }
-    }
-
-    #[test]
-    fn a_joiner_dials_a_member_that_its_contacts_lack_only_if_it_cannot_go_on_otherwise() {
-        let cluster = |members: &[(u64, &str)]| {
-            let mut cluster = Cluster::new(1);
-            for (id, url) in members {
-                cluster.apply(&Change::AddVoter(Member::new(*id, [*url]))).expect("a new member");
-            }
-            cluster
-        };
-
-        let join =
-            Boot::Join { id: 7, cluster: cluster(&[(1, "http://new:1"), (7, "http://own:1")]) };
-        let recovered = boot(&mut MemStore::new(), &MemSnapshots::new(), &join).expect("it boots");
-        let transport = MemNetwork::new(1).endpoint(Identity::new(7, 1));
-        let mut known = TransportPeers::default();
-        known.begin_replay(&transport, &recovered);
-
-        let mut dialled = |members: &[(u64, &str)], sender, applied, commit| {
-            let mut vitals = Vitals::default();
-            (vitals.applied, vitals.commit) = (applied, commit);
-            known.follow(7, &transport, &cluster(members), &BTreeSet::new());
-            known.note_sender(sender, commit.max(6));
-            known.track_replay(7, &transport, &cluster(members), &vitals);
-            known.peers.values().flatten().cloned().collect::<Vec<_>>()
-        };
-
-        let early = [(1, "http://old:1"), (2, "http://other:1"), (3, "http://removed:1")];
-        assert_eq!(dialled(&early, 0, 2, 2), ["http://new:1"], "M8: it knows no leader");
-        assert_eq!(dialled(&early, 1, 2, 2), ["http://new:1"], "M8");
-        assert_eq!(dialled(&early, 2, 2, 3), ["http://new:1"], "M8");
-        assert_eq!(dialled(&early, 2, 3, 3), ["http://new:1", "http://other:1"]);
-
-        let late = [(1, "http://later:1"), (7, "http://own:1")];
-        assert_eq!(dialled(&late, 1, 4, 4)[0], "http://new:1", "M8: the leader has committed more");
-        assert_eq!(dialled(&late, 1, 4, 6)[0], "http://new:1", "M8");
-        assert_eq!(dialled(&late, 1, 6, 9)[0], "http://later:1", "the replay ends under load too");
-    }
-
-    /// The questions and answers of members at library level 0, byte for byte.
-    #[test]
-    fn a_leader_says_whether_a_learner_has_caught_up() {
+    fn a_member_of_the_first_release_is_refused_with_both_ways_to_upgrade() {
         let (handler, peer) = handler();
-        let ask =
-            |id: u64| handler.query("oarlock.learner-readiness", id.to_le_bytes().to_vec().into());
-        assert_eq!(ask(peer).as_deref(), Some(&[4][..]), "it does not lead");
-        handler.shared.publish(|published| {
-            (published.vitals.role, published.durable) = (Role::Leader, 100);
-            published.matched = [(peer, 89)].into();
-        });
-        assert_eq!(ask(peer).as_deref(), Some(&[2][..]));
-        handler.shared.publish(|published| published.matched = [(peer, 90)].into());
-        assert_eq!(ask(peer).as_deref(), Some(&[1][..]));
-        assert_eq!(ask(7).as_deref(), Some(&[3][..]), "nobody of that id");
-        assert_eq!(handler.query("oarlock.learner-readiness", Bytes::from_static(b"no id")), None);
+        let mut info = PeerInfo::new(peer, 1);
+        info.hello = Hello { directory_id: 9, last_index: 3, term: 1, ..Hello::default() }.encode();
+
+        let refused = handler.admit(&info).expect_err("it reads no questions").to_string();
+        assert!(refused.contains("through commit 4602a063, or stop all members"), "{refused}");
+    }
+
+    /// Whether the handler takes a message, a batch and a snapshot of `peer` for what they are: garbage.
+    fn reads_what_arrives(handler: &PeerHandler, peer: u64) -> [bool; 3] {
+        let garbage = || Bytes::from_static(b"\xff");
+        let single = handler.receive(peer, Lane::Append, garbage(), Vec::new());
+        let batch = handler.receive_many(peer, Lane::Append, vec![(garbage(), Vec::new())]);
+        let snapshot = handler.receive_snapshot(peer, garbage(), 0, &mut std::io::empty());
+
+        let errors = [format!("{single:?}"), format!("{batch:?}"), format!("{snapshot:?}")];
+        errors.map(|error| !error.contains("was not admitted"))
+    }
+
+    #[test]
+    fn only_a_peer_that_was_admitted_last_is_heard() {
+        let (handler, peer) = handler();
+        let greet = |id, hello: Hello| {
+            let mut info = PeerInfo::new(id, 1);
+            info.hello = hello.encode();
+            handler.admit(&info)
+        };
+        assert_eq!(reads_what_arrives(&handler, peer), [false; 3], "M1: before any handshake");
+
+        greet(peer ^ 1, current_hello()).expect("another peer");
+        greet(peer, Hello::default()).expect_err("an empty hello");
+        assert_eq!(reads_what_arrives(&handler, peer), [false; 3], "M1: before its own handshake");
+
+        greet(peer, Hello { directory_id: 1, ..current_hello() }).expect("its first directory");
+        assert_eq!(reads_what_arrives(&handler, peer), [true; 3]);
+
+        handler.shared.publish(|published| published.directory_ids = BTreeMap::from([(peer, 1)]));
+        greet(peer, Hello { directory_id: 2, ..current_hello() }).expect_err("it was wiped");
+        assert_eq!(reads_what_arrives(&handler, peer), [false; 3], "M1: after a refusal");
     }
 
     /// Field 20 of a hello, byte for byte.
@@ -598,7 +423,7 @@ mod tests {
         let (handler, peer) = handler();
         let greet = |hello: &'static [u8]| {
             let mut info = PeerInfo::new(peer, 1);
-            info.hello = hello.into();
+            info.hello = [&current_hello().encode()[..], hello].concat().into();
             handler.admit(&info)
         };
         let four_learners = b"\xa0\x01\x04";
@@ -608,7 +433,7 @@ mod tests {
         assert!(refused.contains("max_learners is 4 on the refused member, and 1"), "{refused}");
         greet(one_learner).expect("the same limit");
         greet(b"").expect("an earlier release names none");
-        assert_eq!(HelloExtension::of(handler.hello(peer)).expect("a hello").max_learners, Some(1));
+        assert_eq!(Hello::decode(handler.hello(peer)).expect("a hello").max_learners, Some(1));
     }
 
     #[test]
@@ -616,7 +441,7 @@ mod tests {
         for is_settled in [false, true] {
             let (handler, peer) = handler();
             handler.shared.publish(|published| published.history.is_settled = is_settled);
-            handler.compare_logs(&PeerInfo::new(peer, 1), 2, HelloExtension::default());
+            handler.compare_logs(peer, &Hello::default());
             assert_eq!(handler.shared.inbox.has_reports(), !is_settled, "M19");
         }
     }
@@ -630,8 +455,7 @@ mod tests {
         };
         let greet = |start_nonce, last_index| {
             let mut info = PeerInfo::new(peer, 1);
-            let hello = Hello { last_index, ..Hello::default() }.encode();
-            info.hello = HelloExtension { start_nonce, ..HelloExtension::default() }.add_to(&hello);
+            info.hello = Hello { last_index, start_nonce, ..current_hello() }.encode();
             handler.admit(&info)
         };
         acknowledged(100);
@@ -654,8 +478,7 @@ mod tests {
         });
         let greet = |start_nonce, term, last_index| {
             let mut info = PeerInfo::new(peer, 1);
-            let hello = Hello { term, last_index, ..Hello::default() }.encode();
-            info.hello = HelloExtension { start_nonce, ..HelloExtension::default() }.add_to(&hello);
+            info.hello = Hello { term, last_index, start_nonce, ..current_hello() }.encode();
             handler.admit(&info)
         };
         greet(1, 4, 95).expect_err("in the same term no other leader has replaced anything");

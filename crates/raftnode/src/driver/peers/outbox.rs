@@ -10,7 +10,7 @@ use oarlock_transport::{Envelope, Lane, Transport};
 use oarlock_wire::{self as wire, Forward, ForwardReply, WireError};
 use raft::eraftpb::{Message, MessageType};
 
-use super::handler::TransportPeers;
+use super::list::TransportPeers;
 use crate::driver::snapshots::OutgoingSnapshots;
 use crate::driver::state::NodeState;
 use crate::log;
@@ -131,6 +131,12 @@ impl Outbox {
                  within {expected:?}; this member is overloaded, or its disk is slow"
             );
         }
+    }
+}
+
+impl Drop for Outbox {
+    fn drop(&mut self) {
+        self.shared.release_lent();
     }
 }
 

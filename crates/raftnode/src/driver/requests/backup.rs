@@ -38,7 +38,7 @@ impl Backup {
     }
 
     /// The [machine level](crate::StateMachine::level_changed) of the content. Keep it with the backup: a cluster that
-    /// begins with the backup has to be [founded at](crate::membership::Cluster::founded_at) this level.
+    /// begins with the backup has to be [bootstrapped at](crate::membership::Cluster::bootstrapped_at) this level.
     #[must_use]
     pub const fn machine_level(&self) -> u32 {
         self.machine_level

@@ -543,6 +543,7 @@ mod tests {
             waiters.register(id, Instant::now(), (0, MAX_BYTES), Waiter::Apply(resolver));
             answers.extend(waits(sequence).then_some(answer));
         }
+
         for sequence in 0..300 {
             let id = ProposalId { sequence, ..ID };
             assert_eq!(
@@ -551,6 +552,7 @@ mod tests {
                 "{sequence}"
             );
         }
+
         let last = ProposalId { sequence: 299, ..ID };
         assert!(!waiters.look_up_caller(ProposalId { origin: 2, ..last }, 0, &mut lookahead));
         assert!(!waiters.look_up_caller(ProposalId { incarnation: 2, ..last }, 0, &mut lookahead));

@@ -49,9 +49,11 @@ mod tests {
         assert!(!wanted.request(2, start) && !wanted.request(3, at(100)), "it is being written");
         wanted.offered();
         assert!(wanted.request(2, start), "it was not named in that one");
+
         wanted.failed(start);
         assert!(!wanted.request(2, start), "this soon it would fail again");
         assert!(wanted.request(2, at(1)));
+
         wanted.failed(at(1));
         assert!(!wanted.request(2, at(2)) && wanted.request(2, at(3)), "the pause doubles");
         for _ in 0..100 {

@@ -2,15 +2,14 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use oarlock_core::util::hex::Hex;
 use oarlock_transport::Transport;
 use prometheus::{Histogram, HistogramOpts, HistogramVec};
 
 use super::NodeState;
-use crate::log;
 
 /// The pause between two rounds of probes. etcd probes every 4 s, and records an average every 30 s.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -23,6 +22,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) struct Histograms {
     pub(crate) syncs: Histogram,
     pub(crate) round_trips: HistogramVec,
+    is_probing: Arc<AtomicBool>,
 }
 
 impl Histograms {
@@ -37,6 +37,7 @@ impl Histograms {
         Ok(Self {
             syncs: Histogram::with_opts(syncs)?,
             round_trips: HistogramVec::new(round_trips, &["To"])?,
+            is_probing: Arc::default(),
         })
     }
 }
@@ -60,26 +61,31 @@ impl NodeState {
         self: &Arc<Self>,
         labels: &HashMap<String, String>,
     ) -> Histograms {
-        let histograms = self.histograms.get_or_init(|| {
-            let histograms = Histograms::new(labels).expect("the names and buckets are constants");
-            if !self.is_hosted() {
-                self.start_probing(histograms.round_trips.clone());
-            }
-            histograms
-        });
-        histograms.clone()
+        let create = || Histograms::new(labels).expect("the names and buckets are constants");
+        let histograms = self.histograms.get_or_init(create).clone();
+        self.start_probing();
+        histograms
     }
 
-    fn start_probing(self: &Arc<Self>, seconds: HistogramVec) {
+    /// Starts to measure the round trips, if that is wanted and has not begun. Each tick repeats a failed call (O59).
+    pub(crate) fn start_probing(self: &Arc<Self>) {
+        let Some(Histograms { round_trips, is_probing, .. }) = self.histograms.get() else {
+            return;
+        };
+        if self.is_hosted() || is_probing.swap(true, Ordering::Relaxed) {
+            return;
+        }
+
         let node = Arc::clone(self);
+        let seconds = round_trips.clone();
         let thread = thread::Builder::new().name("oarlock-probe".into());
-        if let Err(error) = thread.spawn(move || node.probe_until_end(&seconds)) {
-            log::warn!(id:% = Hex(self.id); "no thread can measure the round trips to the peers: {error}");
+        if thread.spawn(move || node.probe_until_end(&seconds)).is_err() {
+            is_probing.store(false, Ordering::Relaxed);
         }
     }
 
     fn probe_until_end(&self, seconds: &HistogramVec) {
-        let Some(transport) = self.transport.get() else { return };
+        let Some(transport) = self.transport.share() else { return };
         let mut known = BTreeSet::new();
         self.pause_unless_ended(FIRST_PAUSE);
         while self.read(|published| published.end.is_none()) {
@@ -89,7 +95,7 @@ impl NodeState {
             }
 
             known = peers;
-            probe(&**transport, &known, seconds);
+            probe(&*transport, &known, seconds);
             self.pause_unless_ended(PROBE_INTERVAL);
         }
     }

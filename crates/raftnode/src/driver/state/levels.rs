@@ -13,8 +13,8 @@ impl NodeState {
     pub(crate) fn level_status(&self) -> LevelStatus {
         let mut status = LevelStatus::default();
         let gate = self.gate.lock();
-        status.now = gate.rises().applied();
-        status.in_log = gate.rises().in_log();
+        status.now = gate.level_upgrades().applied();
+        status.in_log = gate.level_upgrades().in_log();
         status.reads = gate.own();
         drop(gate);
 
@@ -30,7 +30,7 @@ impl NodeState {
         let mut members: BTreeSet<u64> = cluster.members().map(|member| member.id).collect();
         let connected = self.connected(&members);
         let absent = self.read(|published| {
-            absent_founders(&self.config, &cluster, &published.births, |id| {
+            absent_founders(&self.config, &cluster, &published.directory_ids, |id| {
                 id == self.id || connected.contains(&id)
             })
         });

@@ -5,8 +5,7 @@ use std::time::Instant;
 
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{LinkStatus, RefusalStatus};
-use oarlock_transport::{Lane, PeerInfo, Refusal, Transport};
-use oarlock_wire::Abilities;
+use oarlock_transport::{Lane, Refusal, Transport};
 use parking_lot::Mutex;
 
 use super::NodeState;
@@ -26,12 +25,10 @@ struct Link {
     /// The largest frame that the peer reads; 0 while that is not known.
     max_frame: u64,
     /// The start nonce with which the peer was last admitted:
-    /// [`HelloExtension::start_nonce`](oarlock_wire::HelloExtension::start_nonce).
+    /// [`Hello::start_nonce`](oarlock_wire::Hello::start_nonce).
     start_nonce: u64,
     /// The data directory id with which the peer was admitted; 0 if none.
-    birth: u64,
-    /// The peer's newest incarnation, and whether its hello says that it reads questions.
-    questions: Option<(u64, bool)>,
+    directory_id: u64,
     /// How often the peer was admitted.
     handshakes: u64,
     /// `None` before the first question or answer to the peer, and if the runtime keeps the allowance.
@@ -62,32 +59,17 @@ impl Links {
         has_capacity.then(|| change(links.entry(peer).or_default()))
     }
 
-    /// Records the abilities in a peer's hello. Handshakes run in parallel, so one of an earlier incarnation may
-    /// come last.
-    pub(crate) fn record_abilities(&self, peer: &PeerInfo, abilities: Abilities) {
-        self.with(peer.id, |link| {
-            if link.questions.is_none_or(|(incarnation, _)| incarnation <= peer.incarnation) {
-                link.questions = Some((peer.incarnation, abilities.questions));
-            }
-        });
-    }
-
-    pub(crate) fn record_birth(&self, peer: u64, birth: u64) {
-        self.with(peer, |link| link.birth = birth);
+    pub(crate) fn record_directory_id(&self, peer: u64, directory_id: u64) {
+        self.with(peer, |link| link.directory_id = directory_id);
     }
 
     /// Whether a peer was admitted with another data directory id than this one.
-    pub(crate) fn has_other_birth(&self, peer: u64, birth: u64) -> bool {
-        self.0.lock().get(&peer).is_some_and(|link| ![0, birth].contains(&link.birth))
-    }
-
-    /// Whether a peer reads questions; `None` if it was never connected.
-    pub(crate) fn reads_questions(&self, peer: u64) -> Option<bool> {
-        self.0.lock().get(&peer)?.questions.map(|(_, reads)| reads)
+    pub(crate) fn has_other_directory_id(&self, peer: u64, directory_id: u64) -> bool {
+        self.0.lock().get(&peer).is_some_and(|link| ![0, directory_id].contains(&link.directory_id))
     }
 
     /// How often a peer was admitted.
-    fn handshakes(&self, peer: u64) -> u64 {
+    pub(super) fn handshakes(&self, peer: u64) -> u64 {
         self.0.lock().get(&peer).map_or(0, |link| link.handshakes)
     }
 

@@ -18,7 +18,8 @@ use oarlock_admission::network::answer_timeout;
 use oarlock_admission::{Survey, ask_all, markers, warn_of_other_backup};
 use oarlock_core::StartError;
 use oarlock_core::bootstrap::{
-    Place, Recovered, RunningMember, Unwelcome, check_max_learners, check_welcome,
+    DerivedUrl, MemberIdentity, Recovered, RunningMember, Unwelcome, check_max_learners,
+    check_membership, is_bootstrapped_by,
 };
 use oarlock_membership::{Cluster, Member, same_url, same_urls};
 use oarlock_transport::{PeerInfo, QUERY_MEMBERS, QueryError};
@@ -41,6 +42,7 @@ pub(super) struct MembershipCheck {
     /// The members to ask until the log lists this one.
     contacts: Vec<Member>,
     dir: Option<PathBuf>,
+    derived_url: Option<DerivedUrl>,
     /// Whether the transport has no queries.
     is_unsupported: AtomicBool,
     /// Whether this member was restored and had no leader before this start, and was not warned of other backups yet.
@@ -56,8 +58,8 @@ pub(super) struct MembershipCheck {
 struct Requests {
     is_running: bool,
     is_due: bool,
-    /// The last peer that has dialled this member while it was the only voter.
-    unlisted: Option<Member>,
+    /// The last peer that has dialled this member while it was the only voter, and the id that it expected here.
+    unlisted: Option<(Member, u64)>,
 }
 
 impl NodeState {
@@ -67,18 +69,25 @@ impl NodeState {
         }
     }
 
+    /// Whether a member of another `cluster` that expects `member` here may be looking for this founder (M9).
+    pub(crate) fn may_have_bootstrapped(&self, cluster: u64, member: u64) -> bool {
+        let derives =
+            |check: &MembershipCheck| check.derived_url.is_some() && check.booted.is_sole_founder();
+        self.membership_check().is_some_and(derives) && is_bootstrapped_by(cluster, member)
+    }
+
     /// Asks the other members on a new thread, unless a check is already running. `unlisted` is a peer that has dialled
-    /// this member while it was the only voter.
+    /// this member while it was the only voter, and the id that it expected here.
     pub(crate) fn check_membership(
         self: &Arc<Self>,
-        unlisted: Option<&PeerInfo>,
+        unlisted: Option<(&PeerInfo, u64)>,
     ) -> io::Result<()> {
         let Some(check) = self.membership_check() else { return Ok(()) };
         let mut requests = check.requests.lock();
         requests.is_due = true;
-        if let Some(peer) = unlisted {
-            requests.unlisted =
-                Some(Member { id: peer.id, peer_urls: peer.urls.clone(), ..Member::default() });
+        if let Some((peer, expected)) = unlisted {
+            let peer = Member { id: peer.id, peer_urls: peer.urls.clone(), ..Member::default() };
+            requests.unlisted = Some((peer, expected));
         }
 
         if requests.is_running || self.transport.get().is_none() {
@@ -96,7 +105,11 @@ impl NodeState {
 }
 
 impl MembershipCheck {
-    pub(super) fn new(recovered: &Recovered, dir: Option<PathBuf>) -> Result<Self, StartError> {
+    pub(super) fn new(
+        recovered: &Recovered,
+        dir: Option<PathBuf>,
+        derived_url: Option<DerivedUrl>,
+    ) -> Result<Self, StartError> {
         if let Some(dir) = dir.as_deref().filter(|dir| markers::is_duplicate(dir)) {
             return Err(StartError::Duplicate { marker: markers::duplicate(dir) });
         }
@@ -106,6 +119,7 @@ impl MembershipCheck {
             commit: recovered.hard_state.commit,
             contacts: recovered.others().cloned().collect(),
             dir,
+            derived_url,
             is_unsupported: AtomicBool::new(false),
             compares_backups: (recovered.snapshot.is_some() && recovered.last_index == 1).into(),
             started: Instant::now(),
@@ -128,7 +142,8 @@ impl MembershipCheck {
         {
             let running = Requests { is_running: true, ..Requests::default() };
             let Requests { unlisted, .. } = std::mem::replace(&mut *self.requests.lock(), running);
-            let checked = unlisted.map_or(Ok(()), |peer| self.check_dialler(shared, peer));
+            let checked = unlisted
+                .map_or(Ok(()), |(peer, expected)| self.check_dialler(shared, peer, expected));
             let is_final = match checked.and_then(|()| self.check(shared, &mut objectors)) {
                 Ok(is_final) => is_final,
                 Err(reason) => return self.report_unwelcome(shared, reason),
@@ -166,7 +181,7 @@ impl MembershipCheck {
 
     /// The answers of these members, by their ids.
     fn ask(&self, shared: &NodeState, members: &[Member]) -> BTreeMap<u64, Cluster> {
-        let Some(transport) = shared.transport.get() else { return BTreeMap::new() };
+        let Some(transport) = shared.transport.share() else { return BTreeMap::new() };
         let timeout = answer_timeout(shared.config.election_timeout());
         let answers = ask_all(members, |member| {
             let urls = shared.url_overrides.urls_to_dial(member);
@@ -204,7 +219,7 @@ impl MembershipCheck {
 
         let objecting = match self.own(shared).check(&answers) {
             Err(
-                Unwelcome::Strangers { .. }
+                Unwelcome::ClusterIdMismatch { .. }
                 | Unwelcome::OtherHistory { .. }
                 | Unwelcome::AlreadyBootstrapped { .. },
             ) if self.may_have_outdated_addresses() => return Ok(false),
@@ -220,8 +235,10 @@ impl MembershipCheck {
         let answers: Vec<_> = others.iter().map(|member| answers.remove(&member.id)).collect();
         check_url_overrides(shared, &answers)?;
 
-        let place =
-            check_welcome(Place::new(cluster.id(), id, exclusive_urls(shared, &answers)), &answers);
+        let place = check_membership(
+            MemberIdentity::new(cluster.id(), id, exclusive_urls(shared, &answers)),
+            &answers,
+        );
         // A peer may not have applied the update that this member's own log has (M8).
         if !listed.is_some_and(|own| same_urls(&own.peer_urls, &shared.configured_urls)) {
             place.clone()?;
@@ -248,21 +265,30 @@ impl MembershipCheck {
 
     /// Asks a peer that has dialled this member, and then that peer's members. A sole voter that has lost its
     /// directory (M9), or runs on an old copy of it (M20), has nobody else to ask.
-    fn check_dialler(&self, shared: &NodeState, peer: Member) -> Result<(), Unwelcome> {
+    fn check_dialler(
+        &self,
+        shared: &NodeState,
+        peer: Member,
+        expected: u64,
+    ) -> Result<(), Unwelcome> {
         let Some((_, theirs)) = self.ask(shared, &[peer]).pop_first() else { return Ok(()) };
         self.own(shared).check_outgrown(&theirs, &shared.vitals())?;
         if !self.own(shared).is_sole_founder() {
             return Ok(());
         }
 
-        let others = theirs.members().filter(|member| member.id != shared.id);
+        let others = theirs.members().filter(|member| member.id != expected);
         let others: Vec<_> = others.take(MAX_UNLISTED).cloned().collect();
         let answers = self.ask(shared, &others);
-        self.own(shared).check_duplicate(&answers).inspect_err(|_| self.mark_duplicate())
+
+        let own = self.own(shared);
+        let earlier =
+            self.derived_url.as_ref().and_then(|url| own.as_founder_of(&theirs, expected, url));
+        earlier.unwrap_or(own).check_duplicate(&answers).inspect_err(|_| self.mark_duplicate())
     }
 
     /// Without the file, each restart would acknowledge writes until a peer dials again.
-    fn mark_duplicate(&self) {
+    pub(super) fn mark_duplicate(&self) {
         let Some(dir) = &self.dir else { return };
         if let Err(error) = markers::mark_duplicate(dir) {
             log::error!(

@@ -100,12 +100,17 @@ impl QuestionTable {
         Some(waiting)
     }
 
-    /// Removes the questions whose deadline has passed, or whose caller has gone. Returns them with the
-    /// reason.
-    fn expire(&mut self, now: Instant, leader: u64) -> Vec<(PendingQuestion, AskError)> {
+    /// Removes the questions whose deadline has passed, or whose caller has gone, from the sequence number `first`
+    /// on. Returns them with the reason.
+    fn expire(
+        &mut self,
+        first: u64,
+        now: Instant,
+        leader: u64,
+    ) -> Vec<(PendingQuestion, AskError)> {
         let over = self
             .waiting
-            .iter()
+            .range(first..)
             .filter(|(_, waiting)| waiting.deadline <= now || !waiting.resolver.is_awaited());
         let sequences: Vec<u64> = over.map(|(sequence, _)| *sequence).collect();
 
@@ -134,9 +139,10 @@ impl QuestionTable {
         }
     }
 
-    /// Marks the questions that have to be sent to this leader now, and returns them.
+    /// Marks the questions from `first` on that have to be sent to this leader now, and returns them.
     fn due(
         &mut self,
+        first: u64,
         route: Route,
         link: Option<&QuestionLink>,
         now: Instant,
@@ -148,7 +154,7 @@ impl QuestionTable {
 
         let mut due = Vec::new();
         let mut has_timed_out = false;
-        for (sequence, waiting) in &mut self.waiting {
+        for (sequence, waiting) in self.waiting.range_mut(first..) {
             if let Some(sent) = waiting.sent {
                 if now < sent.repeat_at.unwrap_or(sent.at + self.timeout.get()) {
                     continue;
@@ -229,6 +235,7 @@ impl OutgoingQuestions {
         self.any.load(Ordering::Relaxed)
     }
 
+    /// Returns the sequence number of the question, unless it is refused.
     fn register(
         &self,
         data: Bytes,
@@ -236,11 +243,12 @@ impl OutgoingQuestions {
         deadline: Instant,
         max: usize,
         resolver: Resolver<Bytes, AskError>,
-    ) {
+    ) -> Option<u64> {
         let mut table = self.table.lock();
         if let Err(error) = table.check_room(data.len(), max) {
             drop(table);
-            return resolver.resolve(Err(error));
+            resolver.resolve(Err(error));
+            return None;
         }
 
         if let Some(ended) = table.last_ended.filter(|_| table.waiting.is_empty()) {
@@ -253,6 +261,7 @@ impl OutgoingQuestions {
         let waiting = PendingQuestion { data, resolver, deadline, sent: None };
         table.waiting.insert(sequence, waiting);
         self.any.store(true, Ordering::Relaxed);
+        Some(sequence)
     }
 
     /// Refuses the questions that wait, and all later ones.
@@ -306,8 +315,10 @@ impl NodeState {
 
         let (resolver, pending) = pending();
         let now = self.now();
-        self.questions.register(data, now, deadline, self.config.max_waiting_proposals, resolver);
-        self.send_due_questions(now);
+        let most = self.config.max_waiting_proposals;
+        if let Some(sequence) = self.questions.register(data, now, deadline, most, resolver) {
+            self.send_questions_from(sequence, now); // the node thread sees to the earlier ones
+        }
         self.runtime.wake(Work::Pass); // a node that sleeps would not repeat the question, or end it
         pending.by(deadline)
     }
@@ -315,24 +326,23 @@ impl NodeState {
     /// Sends the questions that this leader has not been asked yet, or has not answered for too long, and ends the
     /// expired ones.
     pub(crate) fn send_due_questions(self: &std::sync::Arc<Self>, now: Instant) {
+        self.send_questions_from(0, now);
+    }
+
+    fn send_questions_from(self: &std::sync::Arc<Self>, first: u64, now: Instant) {
         let (leader, term) =
             self.read(|published| (published.vitals.leader, published.vitals.term));
-        let reads = if leader == self.id { Some(true) } else { self.links.reads_questions(leader) };
+        let is_reachable = leader == self.id || self.links.handshakes(leader) > 0;
         let link = self.runtime.question_link(leader);
         let route = Route { leader, term, connections: self.connections(leader) };
 
         let (over, due) = {
             let mut table = self.questions.table.lock();
-            let mut over = table.expire(now, leader);
-            let due = match reads {
-                Some(true) => table.due(route, link.as_deref(), now),
-                Some(false) => {
-                    table.bytes = 0;
-                    let all = std::mem::take(&mut table.waiting).into_values();
-                    over.extend(all.map(|waiting| (waiting, AskError::Unsupported { leader })));
-                    Vec::new()
-                }
-                None => Vec::new(), // there is no leader, or no connection to it
+            let over = table.expire(first, now, leader);
+            let due = if is_reachable {
+                table.due(first, route, link.as_deref(), now)
+            } else {
+                Vec::new()
             };
             self.questions.any.store(!table.waiting.is_empty(), Ordering::Relaxed);
             (over, due)
@@ -354,7 +364,7 @@ impl NodeState {
 
     /// A member has answered a question of this node.
     pub(crate) fn question_answered(&self, from: u64, AnswerFrame { id, answer, .. }: AnswerFrame) {
-        if id.life == self.start_nonce {
+        if id.start_nonce == self.start_nonce {
             self.questions.answered(from, id.sequence, answer, self.now());
         }
     }
@@ -399,6 +409,7 @@ mod tests {
         let busy = Err(AskError::Busy(Busy::Requests));
         let large = ask(MAX_BYTES + 1); // a single one may exceed the limit
         assert_eq!(ask(1).wait(), busy);
+
         questions.table.lock().take(1, now);
         assert!(large.is_ready(), "it was dropped");
         let waiting = [ask(MAX_BYTES - 1), ask(1), ask(0)];
@@ -418,7 +429,7 @@ mod tests {
         questions.register("?".into(), now, now + 9 * resend_interval, 3, resolver);
         let due = |leader, term, seconds| {
             let now = now + Duration::from_secs(seconds);
-            questions.table.lock().due(Route { leader, term, connections: 0 }, None, now).len()
+            questions.table.lock().due(0, Route { leader, term, connections: 0 }, None, now).len()
         };
         assert_eq!([due(2, 5, 0), due(2, 5, 0), due(2, 5, 1), due(2, 5, 1)], [1, 0, 1, 0]);
         assert_eq!([due(3, 6, 1), due(3, 6, 1)], [1, 0]);

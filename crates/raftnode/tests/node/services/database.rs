@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::error::StartError;
 use oarlock_raftnode::levels::LIBRARY;
 use oarlock_raftnode::sessions::{Outcome, Record, SessionMachine, SessionStore, Sessions};
+use oarlock_raftnode::storage::{MemSnapshots, MemStore, SnapshotHead, SnapshotStore};
 use oarlock_raftnode::transport::MemNetwork;
 use oarlock_raftnode::{
-    ApplyError, Committed, Config, MemSnapshots, MemStore, NodeBuilder, NodeHandle, RestoreError,
-    SnapshotHead, SnapshotId, SnapshotStore, SnapshotView, StartError, StateMachine,
+    ApplyError, Committed, Config, NodeBuilder, NodeHandle, RestoreError, SnapshotId, SnapshotView,
+    StateMachine,
 };
 use parking_lot::Mutex;
 
@@ -224,8 +226,8 @@ impl Service {
         }
     }
 
-    /// Founds a cluster of member 1, and waits until it has reached the levels that it may.
-    pub(crate) fn found(&self) -> Host {
+    /// Bootstraps a cluster of member 1, and waits until it has reached the levels that it may.
+    pub(crate) fn bootstrap(&self) -> Host {
         let mut host = Host::default();
         self.start(&mut host, &Boot::New { id: 1, cluster: founders(1) }).expect("it starts");
         let level = host.node().level_status().reads.library.min(LIBRARY);

@@ -5,19 +5,18 @@ use std::time::Duration;
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::raft::eraftpb::{Message, MessageType};
+use oarlock_raftnode::status::{NodeEvent, Observer, ProposalTimes, Subscription};
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::{Handler, MemNetwork};
-use oarlock_raftnode::{
-    MemSnapshots, MemStore, NodeBuilder, NodeEvent, NodeHandle, Observer, ProposalTimes,
-    Subscription, wire,
-};
+use oarlock_raftnode::{NodeBuilder, NodeHandle, wire};
 use parking_lot::Mutex;
 
 use crate::services::waits::block_on;
-use crate::support::{Journal, PATIENCE, TestCluster, config, founders, wait_for};
+use crate::support::{Journal, TestCluster, WAIT_TIMEOUT, config, founders, wait_for};
 
 #[track_caller]
 fn skip_to(events: &mut Subscription, wanted: &NodeEvent) {
-    while events.wait(PATIENCE).expect("an event") != *wanted {}
+    while events.wait(WAIT_TIMEOUT).expect("an event") != *wanted {}
 }
 
 #[test]
@@ -34,7 +33,7 @@ fn every_subscriber_hears_of_leadership_peers_members_and_snapshots() {
     skip_to(&mut late, &NodeEvent::PeerLost { id: third });
     let members = cluster.handle(first).publish("renamed", Vec::new()).wait().expect("published");
     skip_to(&mut late, &NodeEvent::MembersChanged(members));
-    let index = cluster.handle(first).snapshot_now(PATIENCE).wait().expect("taken");
+    let index = cluster.handle(first).snapshot_now(WAIT_TIMEOUT).wait().expect("taken");
     skip_to(&mut late, &NodeEvent::SnapshotTaken { index });
     cluster.lead(second);
     skip_to(&mut late, &NodeEvent::LeadershipLost { term });
@@ -61,7 +60,7 @@ fn a_subscriber_hears_of_an_installed_snapshot() {
     let first_index = cluster.handle(leader).status().first_index;
     cluster.network.heal();
     let installed =
-        std::iter::from_fn(|| events.wait(PATIENCE).ok()).find_map(|event| match event {
+        std::iter::from_fn(|| events.wait(WAIT_TIMEOUT).ok()).find_map(|event| match event {
             NodeEvent::SnapshotInstalled { index } => Some(index),
             _ => None,
         });
@@ -121,6 +120,7 @@ fn the_time_to_commit_leaves_out_a_slow_apply() {
     node.publish("first", Vec::new()).wait().expect("no entry of the node's own follows");
     let (gate, before) = (journal.gate.lock(), node.vitals().commit);
     let slow = node.propose("wait");
+
     wait_for("the commit", || (node.vitals().commit > before).then_some(()));
     drop([node.status(), node.status()]); // the node thread has handled the proposal
     std::thread::sleep(APPLY);
@@ -136,14 +136,15 @@ fn the_time_to_commit_leaves_out_a_slow_apply() {
 }
 
 #[test]
-fn a_transport_without_handshakes_is_noticed_at_its_first_message() {
+fn a_transport_without_handshakes_is_refused_at_its_first_message() {
     let (node, handler) = start(2, Journal::default(), Arc::default());
     assert!(!node.status().handshake_skipped);
     let mut heartbeat = Message { from: 2, to: 1, term: 5, ..Message::default() };
     heartbeat.set_msg_type(MessageType::MsgHeartbeat);
     let envelope = wire::encode(&heartbeat).expect("encoded");
-    handler.receive(2, envelope.lane, envelope.head, envelope.payloads).expect("taken");
-    assert!(node.request_status().wait().expect("a status").handshake_skipped);
+    handler.receive(2, envelope.lane, envelope.head, envelope.payloads).expect_err("M1");
+    let status = node.request_status().wait().expect("a status");
+    assert!(status.handshake_skipped && status.term < 5, "{status:?}");
 
     let cluster = TestCluster::new(2, config());
     cluster.elect(cluster.ids()[0]);

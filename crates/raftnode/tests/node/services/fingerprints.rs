@@ -11,7 +11,7 @@ fn a_sole_node_is_not_compared_and_each_of_two_warns_once_of_its_missing_fingerp
     const INTERVAL: Duration = Duration::from_millis(50);
     lines::record();
     let service = Service::in_memory(config().comparison_interval(INTERVAL));
-    let founder = service.found();
+    let founder = service.bootstrap();
     founder.write(1);
     std::thread::sleep(5 * INTERVAL);
     assert_eq!(founder.node().comparison().index, 0, "only a service compares alone");

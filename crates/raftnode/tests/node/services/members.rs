@@ -1,17 +1,17 @@
 //! Requests about members that need a level, and the profiles of members.
 
 use assert_matches::assert_matches;
-use oarlock_raftnode::membership::{Change, ChangeEntry, ChangeError, Profile};
-use oarlock_raftnode::{ChangeMembersError, Levels};
+use oarlock_raftnode::error::ChangeMembersError;
+use oarlock_raftnode::membership::{Change, ChangeEntry, ChangeError, Levels, Profile};
 
-use crate::support::{PATIENCE, TestCluster, config, member, wait_for};
+use crate::support::{TestCluster, WAIT_TIMEOUT, config, member, wait_for};
 
 /// The id of a member that joins a [`TestCluster`].
 const JOINER: u64 = 9;
 
 #[test]
 fn a_request_waits_for_its_level_or_names_the_member_that_holds_it_back() {
-    let capped = TestCluster::new(1, config());
+    let capped = TestCluster::new(1, config().max_levels(Levels::ZERO));
     let node = capped.handle(capped.ids()[0]);
     match node.add_voter(member(JOINER)).wait() {
         Err(ChangeMembersError::Level(error)) => assert_eq!(error.held_back_by[0].id, node.id()),
@@ -21,7 +21,7 @@ fn a_request_waits_for_its_level_or_names_the_member_that_holds_it_back() {
         node.request_change(ChangeEntry::new(Change::Remove(JOINER)).ordered_by_rescue(1)).wait();
     assert_matches!(order, Err(ChangeMembersError::RescueOrder));
 
-    let mut rising = TestCluster::new(1, config().max_levels(Levels::ALL));
+    let mut rising = TestCluster::new(1, config());
     let founder = rising.ids()[0];
     rising
         .handle(founder)
@@ -29,12 +29,12 @@ fn a_request_waits_for_its_level_or_names_the_member_that_holds_it_back() {
         .wait()
         .expect("added once the level has risen");
     rising.join(&member(JOINER));
-    assert_eq!(rising.handle(JOINER).until_voter(JOINER, PATIENCE).wait(), Ok(JOINER));
+    assert_eq!(rising.handle(JOINER).until_voter(JOINER, WAIT_TIMEOUT).wait(), Ok(JOINER));
 }
 
 #[test]
 fn a_profile_reaches_every_member_and_outlives_the_log() {
-    let mut cluster = TestCluster::new(2, config().max_levels(Levels::ALL));
+    let mut cluster = TestCluster::new(2, config());
     let [first, second] = cluster.ids()[..] else { panic!("two members") };
     cluster.elect(first);
     let profile = Profile::new().with_priority(5).with_label("zone", "north").expect("small");
@@ -43,7 +43,7 @@ fn a_profile_reaches_every_member_and_outlives_the_log() {
         let _ = cluster.handle(first).transfer_to_preferred().wait(); // repeated until the leader has the profile
         (cluster.handle(first).leader() == second).then_some(())
     });
-    cluster.handle(first).snapshot_now(PATIENCE).wait().expect("taken");
+    cluster.handle(first).snapshot_now(WAIT_TIMEOUT).wait().expect("taken");
     cluster.crash(first);
     cluster.restart(first);
     assert_eq!(cluster.handle(first).cluster().profile(second), &profile);

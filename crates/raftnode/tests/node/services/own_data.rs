@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use oarlock_raftnode::Levels;
 use oarlock_raftnode::bootstrap::{Boot, BootError, Standalone, boot};
+use oarlock_raftnode::error::StartError;
 use oarlock_raftnode::membership::{Change, UncommittedTail};
-use oarlock_raftnode::{Levels, LogBatch, LogStore, StartError};
+use oarlock_raftnode::storage::{LogBatch, LogStore};
 
 use crate::services::database::{Disk, Host, Rows, Service};
-use crate::support::{PATIENCE, config, member, wait_for};
+use crate::support::{WAIT_TIMEOUT, config, member, wait_for};
 
 /// Ten ticks: long enough for a step that must not happen.
 const A_WHILE: Duration = Duration::from_millis(200);
@@ -20,7 +22,7 @@ fn service() -> Service {
 #[test]
 fn own_data_is_compacted_without_a_copy() {
     let service = service();
-    let mut host = service.found();
+    let mut host = service.bootstrap();
     host.node().reconfigure(service.config.clone()).expect("the configuration of the start");
     host.write(105);
     wait_for("compaction", || (host.node().status().first_index > 90).then_some(()));
@@ -33,10 +35,10 @@ fn own_data_is_compacted_without_a_copy() {
 
 #[test]
 fn no_head_is_written_before_the_data_is_durable() {
-    let host = Service::on_disk(config()).found();
+    let host = Service::on_disk(config()).bootstrap();
     let index = host.write(3);
     let flush = host.disk.flushes.lock.lock();
-    let compacted = host.node().compact_log(index, PATIENCE);
+    let compacted = host.node().compact_log(index, WAIT_TIMEOUT);
     host.disk.flushes.wait_for_call();
     std::thread::sleep(A_WHILE);
     assert!(host.snapshots.ids().is_empty() && !compacted.is_ready(), "a head before the flush");
@@ -46,9 +48,9 @@ fn no_head_is_written_before_the_data_is_durable() {
 
 #[test]
 fn below_its_level_own_data_is_copied_as_before() {
-    let host = Service::on_disk(config().max_levels(Levels::ZERO)).found();
+    let host = Service::on_disk(config().max_levels(Levels::ZERO)).bootstrap();
     host.write(3);
-    host.node().snapshot_now(PATIENCE).wait().expect("taken");
+    host.node().snapshot_now(WAIT_TIMEOUT).wait().expect("taken");
     std::thread::sleep(A_WHILE);
     assert_eq!(host.stored_copies(), 1, "a head that the first release cannot read");
 }
@@ -56,9 +58,9 @@ fn below_its_level_own_data_is_copied_as_before() {
 #[test]
 fn an_empty_member_causes_one_copy_while_the_log_moves_on() {
     let service = service();
-    let founder = service.found();
+    let founder = service.bootstrap();
     let mut count = 50;
-    founder.node().compact_log(founder.write(count), PATIENCE).wait().expect("compacted");
+    founder.node().compact_log(founder.write(count), WAIT_TIMEOUT).wait().expect("compacted");
     let joiner = service.join(&founder, &Arc::default());
     wait_for("the promotion", || {
         founder.write(10);
@@ -75,8 +77,8 @@ fn an_empty_member_causes_one_copy_while_the_log_moves_on() {
 #[test]
 fn received_content_stays_until_the_data_is_durable() {
     let service = Service::on_disk(config());
-    let founder = service.found();
-    founder.node().compact_log(founder.write(5), PATIENCE).wait().expect("compacted");
+    let founder = service.bootstrap();
+    founder.node().compact_log(founder.write(5), WAIT_TIMEOUT).wait().expect("compacted");
     let disk = Arc::<Disk>::default();
     let flush = disk.flushes.lock.lock();
     let mut joiner = service.join(&founder, &disk);
@@ -85,6 +87,7 @@ fn received_content_stays_until_the_data_is_durable() {
     let copies = joiner.stored_copies();
     drop(flush);
     assert_eq!(copies, 1, "the content went before the flush");
+
     wait_for("the copies to be removed", || {
         (founder.stored_copies() + joiner.stored_copies() == 0).then_some(())
     });
@@ -97,22 +100,21 @@ fn received_content_stays_until_the_data_is_durable() {
 #[test]
 fn data_older_than_its_head_is_refused_with_both_indexes() {
     let service = Service::on_disk(config());
-    let mut host = service.found();
+    let mut host = service.bootstrap();
     host.write(2);
     let old_copy = host.disk.committed.lock().clone();
     host.write(2);
-    host.node().snapshot_now(PATIENCE).wait().expect("taken");
+    host.node().snapshot_now(WAIT_TIMEOUT).wait().expect("taken");
     let head = host.node().status().snapshot_index;
     host.cut_power();
 
     for rows in [old_copy, Rows::default()] {
         let expected = (rows.applied, head);
-        let rescue =
-            Standalone { tail: UncommittedTail::Discard, keep_cluster_id: false, again: false };
+        let rescue = Standalone::new(UncommittedTail::Discard);
         let rescued = boot(
             &mut host.log,
             &host.snapshots,
-            &Boot::StandaloneWithData { rescue, applied: rows.applied },
+            &Boot::Standalone(Standalone { applied: Some(rows.applied), ..rescue }),
         );
         assert!(
             matches!(rescued, Err(BootError::OwnData(_))),
@@ -142,12 +144,12 @@ fn revert_commit_index(host: &mut Host, commit: u64) {
 #[test]
 fn a_leader_whose_data_is_ahead_of_its_commit_index_sends_a_snapshot() {
     let service = Service::on_disk(config().snapshot_catchup_entries(0));
-    let mut first = service.found();
+    let mut first = service.bootstrap();
     let second = service.join(&first, &Arc::default());
     wait_for("the promotion", || (first.node().cluster().voters().count() == 2).then_some(()));
     let cluster = first.node().change_members(Change::AddVoter(member(3))).wait().expect("added");
     let commit = first.write(2);
-    first.node().compact_log(commit, PATIENCE).wait().expect("compacted");
+    first.node().compact_log(commit, WAIT_TIMEOUT).wait().expect("compacted");
     first.write(2);
     *first.disk.flushed.lock() = first.disk.committed.lock().clone(); // the database has synced by itself
     first.cut_power();
@@ -168,7 +170,7 @@ fn a_leader_whose_data_is_ahead_of_its_commit_index_sends_a_snapshot() {
 #[test]
 fn a_rescue_keeps_what_own_data_has_applied() {
     let service = Service::on_disk(config());
-    let mut host = service.found();
+    let mut host = service.bootstrap();
     let commit = host.write(1);
     let applied = host.write(2);
     *host.disk.flushed.lock() = host.disk.committed.lock().clone(); // the database has synced by itself
@@ -178,14 +180,16 @@ fn a_rescue_keeps_what_own_data_has_applied() {
     boot(&mut host.log, &host.snapshots, &Boot::Restart)
         .expect("a restart keeps the record of own data");
 
-    let rescue =
-        Standalone { tail: UncommittedTail::Discard, keep_cluster_id: false, again: false };
+    let rescue = Standalone::new(UncommittedTail::Discard);
     let blind = boot(&mut host.log, &host.snapshots, &Boot::Standalone(rescue));
     assert!(matches!(blind, Err(BootError::AppliedUnknown { .. })), "{blind:?}");
-    let rescued =
-        boot(&mut host.log, &host.snapshots, &Boot::StandaloneWithData { rescue, applied })
-            .expect("rescued");
-    let discarded = rescued.rescued.and_then(|plan| plan.discarded).expect("two entries");
+    let rescued = boot(
+        &mut host.log,
+        &host.snapshots,
+        &Boot::Standalone(Standalone { applied: Some(applied), ..rescue }),
+    )
+    .expect("rescued");
+    let discarded = rescued.rescued.clone().and_then(|plan| plan.discarded).expect("two entries");
     assert_eq!(discarded.first, applied + 1, "applied entries were discarded");
     service.start(&mut host, &Boot::Restart).expect("it starts");
     assert_eq!(host.node().propose("next").wait().expect("applied").output.into_output(), Some(4));

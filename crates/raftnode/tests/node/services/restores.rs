@@ -5,7 +5,7 @@ use std::sync::Arc;
 use oarlock_raftnode::Config;
 
 use crate::services::database::{Disk, Service};
-use crate::support::{PATIENCE, TestCluster, config, wait_for};
+use crate::support::{TestCluster, WAIT_TIMEOUT, config, wait_for};
 
 const SNAPSHOT_COUNT: usize = 10;
 
@@ -18,10 +18,10 @@ fn restores_needed(config: Config) -> usize {
     let mut service = Service::in_memory(
         config.snapshot_count(SNAPSHOT_COUNT as u64).snapshot_catchup_entries(0),
     );
-    let founder = service.found();
+    let founder = service.bootstrap();
     founder
         .node()
-        .compact_log(founder.write(WRITES_BEFORE_JOIN), PATIENCE)
+        .compact_log(founder.write(WRITES_BEFORE_JOIN), WAIT_TIMEOUT)
         .wait()
         .expect("compacted");
 
@@ -37,7 +37,7 @@ fn restores_needed(config: Config) -> usize {
     let first = founder.write(SNAPSHOT_COUNT);
     wait_for("the member to fill up", || (joiner.node().status().apply_backlog > 0).then_some(()));
     founder.write(WRITES_DURING_RESTORE - SNAPSHOT_COUNT);
-    founder.node().snapshot_now(PATIENCE).wait().expect("taken");
+    founder.node().snapshot_now(WAIT_TIMEOUT).wait().expect("taken");
     let voters = founder.node().cluster().voters().count();
     joiner.node().reconfigure(joiner.node().config().max_apply_backlog(1 << 20)).expect("allowed");
     drop(restore);
@@ -66,8 +66,8 @@ fn the_log_is_kept_for_a_restore_only_within_its_budget() {
 #[test]
 fn the_bandwidth_for_snapshots_changes_while_one_is_sent() {
     let service = Service::in_memory(config());
-    let founder = service.found();
-    founder.node().compact_log(founder.write(3), PATIENCE).wait().expect("compacted");
+    let founder = service.bootstrap();
+    founder.node().compact_log(founder.write(3), WAIT_TIMEOUT).wait().expect("compacted");
     assert!(founder.node().set_snapshot_bandwidth(std::num::NonZeroU64::new(1)));
     let joiner = service.join(&founder, &Arc::default());
     std::thread::sleep(std::time::Duration::from_millis(500));
@@ -84,7 +84,7 @@ fn a_slow_snapshot_of_a_former_leader_gives_way_to_the_new_one() {
     let (away, former) = cluster.leave_behind(LINES - 1);
     let next = cluster.follower();
     cluster.settle(LINES);
-    cluster.handle(next).compact_log(LINES as u64, PATIENCE).wait().expect("compacted");
+    cluster.handle(next).compact_log(LINES as u64, WAIT_TIMEOUT).wait().expect("compacted");
     cluster.handle(former).set_snapshot_bandwidth(std::num::NonZeroU64::new(16 << 10)); // a minute
     cluster.restart(away);
     wait_for("the transfer", || {

@@ -7,20 +7,22 @@ use oarlock_raftnode::bootstrap::Boot;
 use oarlock_raftnode::sessions::{ClientId, Refusal, Request, SessionError};
 
 use crate::services::database::Service;
-use crate::support::{PATIENCE, config, wait_for};
+use crate::support::{WAIT_TIMEOUT, config, wait_for};
 
 #[test]
 fn a_repeated_request_gets_its_first_answer_after_restarts_and_snapshots() {
     for service in [Service::in_memory(config()), Service::on_disk(config())] {
-        let mut founder = service.found();
+        let mut founder = service.bootstrap();
         let mut session = founder.node().open_session().wait().expect("opened");
         let request = session.request("count");
         assert_eq!(founder.node().propose_once(&request).wait().expect("applied").output, 1);
-        founder.node().compact_log(founder.write(2), PATIENCE).wait().expect("compacted");
+
+        founder.node().compact_log(founder.write(2), WAIT_TIMEOUT).wait().expect("compacted");
         founder.cut_power();
         service.start(&mut founder, &Boot::Restart).expect("it starts");
         let joiner = service.join(&founder, &Arc::default());
         joiner.wait_for_count(3);
+
         for host in [&founder, &joiner] {
             let again = wait_for("an answer", || host.node().propose_once(&request).wait().ok());
             assert_eq!(again.output, 1, "not the first answer");
@@ -36,7 +38,7 @@ fn a_repeated_request_gets_its_first_answer_after_restarts_and_snapshots() {
 fn below_their_level_commands_of_sessions_are_not_proposed() {
     let mut service = Service::on_disk(config().max_levels(Levels::ZERO));
     service.session_level = 1;
-    let host = service.found();
+    let host = service.bootstrap();
     let request = Request::new(ClientId::new(1, 1), 1, 0, "a");
     assert_eq!(host.node().propose_once(&request).wait(), Err(SessionError::BelowLevel));
     assert_eq!(host.node().stats().proposals, 0);

@@ -6,10 +6,13 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use assert_matches::assert_matches;
+use oarlock_raftnode::error::{Busy, ConfigError, WaitError};
 use oarlock_raftnode::membership::Change;
-use oarlock_raftnode::{Busy, ConfigError, NodeEnd, ProposeError, WaitError};
+use oarlock_raftnode::{NodeEnd, ProposeError};
 
-use crate::support::{PATIENCE, TestCluster, config, config_without_elections, member, wait_for};
+use crate::support::{
+    TestCluster, WAIT_TIMEOUT, config, config_without_elections, member, wait_for,
+};
 
 /// The id of a member that joins.
 const JOINER: u64 = 9;
@@ -30,7 +33,7 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
         if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return value;
         }
-        wakes.recv_timeout(PATIENCE).expect("a wake");
+        wakes.recv_timeout(WAIT_TIMEOUT).expect("a wake");
     }
 }
 
@@ -39,18 +42,18 @@ fn futures_resolve_at_their_goal_their_deadline_or_the_end() {
     let cluster = TestCluster::new(1, config());
     let node = cluster.handle(cluster.ids()[0]);
     block_on(async {
-        assert_eq!(node.until_leader(PATIENCE).await, Ok(node.id()));
+        assert_eq!(node.until_leader(WAIT_TIMEOUT).await, Ok(node.id()));
         let next = node.request_status().await.expect("a status").last_index + 1;
         let (never, soon, end) = (
             node.until_applied(u64::MAX, Duration::MAX),
-            node.until_applied(next, PATIENCE),
+            node.until_applied(next, WAIT_TIMEOUT),
             node.until_end(),
         );
         node.propose("next").await.expect("applied");
         assert!(soon.await.expect("applied") >= next);
         assert_eq!(node.until_applied(u64::MAX, SHORT).await, Err(WaitError::TimedOut));
         assert!(!end.is_ready());
-        assert_matches!(node.request_shutdown(PATIENCE).await, Ok(NodeEnd::Stopped));
+        assert_matches!(node.request_shutdown(WAIT_TIMEOUT).await, Ok(NodeEnd::Stopped));
         assert_matches!(end.await, Ok(_));
         assert_matches!(node.until_end().await, Ok(_));
         assert_eq!(never.await, Err(WaitError::Stopped));
@@ -64,9 +67,9 @@ fn waits_are_limited_and_a_dropped_one_frees_its_place() {
     let node = cluster.handle(cluster.leader());
     let endless = node.until_applied(u64::MAX, Duration::MAX);
     wait_for("the inbox to be empty", || node.request_status().wait().ok());
-    assert_eq!(node.until_leader(PATIENCE).wait(), Err(WaitError::Busy(Busy::Requests)));
+    assert_eq!(node.until_leader(WAIT_TIMEOUT).wait(), Err(WaitError::Busy(Busy::Requests)));
     drop(endless);
-    wait_for("a free place", || node.until_leader(PATIENCE).wait().ok());
+    wait_for("a free place", || node.until_leader(WAIT_TIMEOUT).wait().ok());
 }
 
 #[test]
@@ -76,13 +79,13 @@ fn a_snapshot_and_a_compaction_are_made_on_request() {
     let node = host.handle();
     let [first, second] = ["a", "b"].map(|line| node.propose(line).wait().expect("applied").index);
     host.snapshots.fail_next_commit();
-    assert_eq!(node.snapshot_now(PATIENCE).wait(), Err(WaitError::SnapshotFailed));
-    assert!(node.snapshot_now(PATIENCE).wait().expect("taken") >= second);
+    assert_eq!(node.snapshot_now(WAIT_TIMEOUT).wait(), Err(WaitError::SnapshotFailed));
+    assert!(node.snapshot_now(WAIT_TIMEOUT).wait().expect("taken") >= second);
     assert_eq!(node.status().first_index, 1);
-    assert_eq!(node.compact_log(first, PATIENCE).wait(), Ok(first));
+    assert_eq!(node.compact_log(first, WAIT_TIMEOUT).wait(), Ok(first));
     assert_eq!((node.status().first_index, node.stats().snapshots_taken), (first + 1, 1));
     assert_matches!(
-        node.compact_log(u64::MAX, PATIENCE).wait(),
+        node.compact_log(u64::MAX, WAIT_TIMEOUT).wait(),
         Err(WaitError::NotCommitted { .. })
     );
 }
@@ -96,16 +99,21 @@ fn a_learner_that_was_awaited_can_be_promoted() {
     }
     leader.change_members(Change::AddLearner(member(JOINER))).wait().expect("added");
     assert_eq!(leader.until_caught_up(JOINER, SHORT).wait(), Err(WaitError::TimedOut));
-    let caught_up = leader.until_caught_up(JOINER, PATIENCE);
+
+    let caught_up = leader.until_caught_up(JOINER, WAIT_TIMEOUT);
     cluster.join(&member(JOINER));
     caught_up.wait().expect("caught up");
     assert_matches!(
-        cluster.handle(JOINER).until_caught_up(JOINER, PATIENCE).wait(),
+        cluster.handle(JOINER).until_caught_up(JOINER, WAIT_TIMEOUT).wait(),
         Err(WaitError::NotLeader { .. })
     );
+
     leader.change_members(Change::Promote(JOINER)).wait().expect("promoted");
     leader.change_members(Change::Remove(JOINER)).wait().expect("removed");
-    assert_eq!(leader.until_voter(JOINER, PATIENCE).wait(), Err(WaitError::Removed { id: JOINER }));
+    assert_eq!(
+        leader.until_voter(JOINER, WAIT_TIMEOUT).wait(),
+        Err(WaitError::Removed { id: JOINER })
+    );
 }
 
 #[test]
@@ -114,7 +122,7 @@ fn a_learner_that_was_awaited_is_promoted_although_the_log_has_grown() {
     let leader = cluster.handle(cluster.leader()).clone();
     leader.change_members(Change::AddLearner(member(JOINER))).wait().expect("added");
     cluster.join(&member(JOINER));
-    leader.until_caught_up(JOINER, PATIENCE).wait().expect("caught up");
+    leader.until_caught_up(JOINER, WAIT_TIMEOUT).wait().expect("caught up");
     cluster.handle(JOINER).pause(); // the next entries stay in flight
     for line in ["a", "b", "c"] {
         leader.propose(line).wait().expect("applied");
@@ -128,7 +136,7 @@ fn a_learner_that_was_awaited_and_is_lost_is_not_promoted() {
     let leader = cluster.handle(cluster.leader()).clone();
     leader.change_members(Change::AddLearner(member(JOINER))).wait().expect("added");
     cluster.join(&member(JOINER));
-    leader.until_caught_up(JOINER, PATIENCE).wait().expect("caught up");
+    leader.until_caught_up(JOINER, WAIT_TIMEOUT).wait().expect("caught up");
     cluster.stop(JOINER);
     for line in ["a", "b", "c"] {
         leader.propose(line).wait().expect("applied");
@@ -154,6 +162,7 @@ fn snapshot_settings_and_limits_change_while_timeouts_do_not() {
         Err(ConfigError::AboveStart { .. })
     );
     assert_eq!(node.reconfigure(node.config().snapshot_count(0)), Err(ConfigError::SnapshotCount));
+
     node.reconfigure(
         node.config().snapshot_count(2).snapshot_catchup_entries(0).max_request_bytes(3),
     )
@@ -164,7 +173,7 @@ fn snapshot_settings_and_limits_change_while_timeouts_do_not() {
 
 #[test]
 fn a_proposal_that_is_never_appended_names_its_deadline_and_no_limit() {
-    let host = super::database::Service::in_memory(config()).found();
+    let host = super::database::Service::in_memory(config()).bootstrap();
     host.write(1);
 
     // The deadline may also be noticed while the proposal is in the inbox, and then its outcome is unknown.

@@ -10,10 +10,8 @@ use std::{
 use indicatif::ProgressBar;
 use oarlock_etcd_api::{KvMachine, write_backup};
 use oarlock_etcd_config::{ExportFlags, member_dir, wal_dir};
-use oarlock_raftnode::{
-    WalView,
-    bootstrap::{Replayed, replay},
-};
+use oarlock_raftnode::bootstrap::{Replayed, replay};
+use oarlock_raftnode::storage::WalView;
 use oarlock_wal::{RealVfs, TornTail, Vfs};
 use tempfile::TempDir;
 

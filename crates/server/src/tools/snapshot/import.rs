@@ -1,5 +1,5 @@
-//! Founds a member from the directory that etcd's `snapshot restore` has made, as `oarlock snapshot restore` would have
-//! from the same backup (D5). etcd's files are only read, and its database is renamed afterwards.
+//! Bootstraps a member from the directory that etcd's `snapshot restore` has made, as `oarlock snapshot restore` would
+//! have from the same backup (D5). etcd's files are only read, and its database is renamed afterwards.
 //!
 //! One batch of the log completes the import, and gives the log its owner. Until then, each start begins it anew.
 
@@ -20,7 +20,8 @@ use oarlock_kv::{
     backup::{self, Checksum, UsersPolicy},
 };
 use oarlock_membership::Cluster;
-use oarlock_raftnode::{WalStore, bootstrap::found_from_backup};
+use oarlock_raftnode::bootstrap::bootstrap_from_backup;
+use oarlock_raftnode::storage::WalStore;
 
 use super::{
     BackupFile, refused,
@@ -65,7 +66,7 @@ impl Import {
 
         log::info!(target: "oarlock_server::start", "importing the restored {}", path.display());
         // The restore has verified the checksum, and cut it off.
-        let restored = backup::read_with(&database, Checksum::Ignored, UsersPolicy::Keep);
+        let restored = backup::read(&database, Checksum::Ignored, UsersPolicy::Keep);
         let restored = restored.map_err(|error| refused(&error, &path))?;
         // The restore sets this index last, to that of its log's last entry.
         if restored.applied_index != cluster.members().len() as u64 {
@@ -74,12 +75,12 @@ impl Import {
         }
 
         warn_of_omissions(&restored);
-        let cluster = cluster.founded_at(levels(Some(config.max_levels), &restored.store)?);
+        let cluster = cluster.bootstrapped_at(levels(Some(config.max_levels), &restored.store)?);
         let content = content(&database).map_err(|error| refused(&error, &path))?;
         Ok(Some(Self { id, cluster, store: restored.store, content, database }))
     }
 
-    /// Founds the member in `log`, which has no owner.
+    /// Bootstraps the member in `log`, which has no owner.
     ///
     /// # Errors
     /// The directory cannot be written. The next start imports again.
@@ -91,7 +92,7 @@ impl Import {
         let keys = store.size().keys;
         let users = describe_users(&store);
         let snapshots = log.snapshots();
-        found_from_backup(log, &*snapshots, id, &cluster, &mut snapshot_content(store))
+        bootstrap_from_backup(log, &*snapshots, id, &cluster, &mut snapshot_content(store))
             .map_err(|error| fault::boot(&error))?;
         etcd_data::keep_etcd_out(&config.data_dir)?;
 
@@ -158,7 +159,7 @@ fn is_empty(database: &BackupFile) -> bool {
     if !has_no_keys {
         return false;
     }
-    let restored = backup::read_with(database, Checksum::Ignored, UsersPolicy::Keep);
+    let restored = backup::read(database, Checksum::Ignored, UsersPolicy::Keep);
     restored.is_ok_and(|restored| restored.applied_index == 0)
 }
 

@@ -115,7 +115,7 @@ fn cannot_open(path: &Path, error: io::Error) -> Failure {
         io::ErrorKind::PermissionDenied => "let this user read the file",
         _ => "give a file that `etcdctl snapshot save` or `oarlock snapshot save` wrote",
     };
-    Failure::new(kind, error)
+    Failure::from_error(kind, &error)
         .context(format_args!("cannot open the backup {}", path.display()))
         .at(path, None)
         .help(help)

@@ -15,7 +15,8 @@ use oarlock_kv::{
     backup::{self, Checksum, Restored, UsersPolicy},
 };
 use oarlock_membership::{Cluster, Levels};
-use oarlock_raftnode::{LogStore, SnapshotView, WalOptions, bootstrap::found_from_backup};
+use oarlock_raftnode::storage::{LogStore, WalOptions};
+use oarlock_raftnode::{SnapshotView, bootstrap::bootstrap_from_backup};
 
 use super::{BackupFile, refused, target::Target};
 use crate::{
@@ -31,7 +32,7 @@ use crate::{
 /// The levels of a cluster whose backup has users or roles. Like [`LEVELS`], they are part of the cluster's id.
 const WITH_USERS: Levels = Levels::new(1, 3);
 
-/// Founds one member of a new cluster from a backup.
+/// Bootstraps one member of a new cluster from a backup.
 ///
 /// # Errors
 /// The flags are wrong, the backup cannot be used, or the data directory is not empty, is in use, or cannot be written.
@@ -56,17 +57,17 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
     let revision = store.revision();
     let keys = store.size().keys;
     let users = describe_users(&store);
-    warn_of_quota(flags, &config, used_bytes(&store));
+    warn_of_quota(&config, used_bytes(&store));
 
     target.create_member()?;
     wal_dir::attach(&config.data_dir, config.wal_dir.as_deref())?;
-    let founded = found(&config, id, &cluster.founded_at(levels), store);
-    if founded.is_err()
+    let bootstrapped = bootstrap(&config, id, &cluster.bootstrapped_at(levels), store);
+    if bootstrapped.is_err()
         && let Some(dir) = &config.wal_dir
     {
         log::warn!("move the files in {} aside: they may be a part of the log", dir.display());
     }
-    let cluster_id = founded?;
+    let cluster_id = bootstrapped?;
     target.finish()?;
 
     print(&format!(
@@ -138,27 +139,23 @@ fn warn_of_variable(flags: &RestoreFlags, config: &Config) {
 }
 
 fn check_flags(flags: &RestoreFlags) -> Result<(), Failure> {
-    if (flags.bump_revision > 0) != flags.mark_compacted {
+    if flags.mark_compacted.is_some_and(|is_marked| is_marked != (flags.bump_revision > 0)) {
         let error = "--bump-revision and --mark-compacted are needed together";
-        let help = "give both, with a --bump-revision above 0, or neither";
+        let help =
+            "leave out --mark-compacted; to keep the backup's revision, give --bump-revision=0";
         return Err(Failure::new(Kind::Usage, error).help(help));
     }
     Ok(())
 }
 
-/// Warns if a state that counts as `used` bytes does not fit the quota. If none was given, the member may get that of
-/// the etcd which wrote the backup, and of which only the file is known to fit.
-fn warn_of_quota(flags: &RestoreFlags, config: &Config, used: u64) {
-    let file = fs::metadata(&flags.file).map_or(u64::MAX, |file| file.len());
-    let bound = match config.quota_bytes {
-        Some(quota) if used >= quota => format!("the quota of {quota}"),
-        _ if flags.quota_backend_bytes.is_none() && used > file => format!("the backup's {file}"),
-        _ => return,
-    };
-    log::warn!(
-        "the restored state counts as {used} bytes, more than {bound}: start the member with a \
-         --quota-backend-bytes well above {used}, or it refuses puts"
-    );
+/// Warns if a state that counts as `used` bytes does not fit the quota, which is the default if none was given.
+fn warn_of_quota(config: &Config, used: u64) {
+    if let Some(quota) = config.quota_bytes.filter(|quota| used >= *quota) {
+        log::warn!(
+            "the restored state counts as {used} bytes, more than the quota of {quota}: start the member with a \
+             --quota-backend-bytes well above {used}, or it refuses puts"
+        );
+    }
 }
 
 /// Warns if the place of the data belongs to another user than this one or root, who is probably the member's. That is
@@ -183,7 +180,7 @@ fn read(flags: &RestoreFlags) -> Result<oarlock_kv::Store, Failure> {
     let file = BackupFile::open(&flags.file)?;
     let checksum = if flags.skip_hash_check { Checksum::Ignored } else { Checksum::Required };
     let users = if flags.without_users { UsersPolicy::LeaveOut } else { UsersPolicy::Keep };
-    let restored = backup::read_with(&file.with_progress(checksum), checksum, users);
+    let restored = backup::read(&file.with_progress(checksum), checksum, users);
     let restored = restored.map_err(|error| refused(&error, &flags.file))?;
     warn_of_omissions(&restored);
 
@@ -231,7 +228,7 @@ pub(super) fn warn_of_omissions(restored: &Restored) {
 }
 
 /// Writes the member's log and snapshot, and returns the cluster's id.
-fn found(
+fn bootstrap(
     config: &Config,
     id: u64,
     cluster: &Cluster,
@@ -243,13 +240,13 @@ fn found(
     let snapshots = log.snapshots();
 
     let mut content = ShownView { view: snapshot_content(store), bar: None };
-    let founded = found_from_backup(&mut log, &*snapshots, id, cluster, &mut content);
-    let founded = founded.map_err(|error| fault::boot(&error))?;
+    let bootstrapped = bootstrap_from_backup(&mut log, &*snapshots, id, cluster, &mut content);
+    let bootstrapped = bootstrapped.map_err(|error| fault::boot(&error))?;
     Box::new(log).close().map_err(|error| fault::boot(&error.into()))?;
-    Ok(founded.cluster.id())
+    Ok(bootstrapped.cluster.id())
 }
 
-/// Shows the two passes of [`found_from_backup`]. The first measures the length for the second.
+/// Shows the two passes of [`bootstrap_from_backup`]. The first measures the length for the second.
 struct ShownView<V> {
     view: V,
     bar: Option<ProgressBar>,
@@ -278,7 +275,7 @@ pub(super) fn sync(dir: &Path) -> Result<(), Failure> {
 pub(super) fn cannot(what: &str, path: &Path, error: io::Error) -> Failure {
     let usual = "choose a --data-dir that has room and that you may write to";
     let help = oarlock_etcd_config::file_advice(&error, usual);
-    Failure::new(Kind::Io, error)
+    Failure::from_error(Kind::Io, &error)
         .context(format_args!("cannot {what} {}", path.display()))
         .at(path, None)
         .help(help)

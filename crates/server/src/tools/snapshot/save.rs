@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use oarlock_etcd_config::SaveFlags;
+use oarlock_etcd_config::{SaveFlags, data_files::is_at};
 use oarlock_etcd_proto::etcdserverpb::{
     AuthenticateRequest, SnapshotRequest, auth_client::AuthClient,
     maintenance_client::MaintenanceClient,
@@ -23,7 +23,6 @@ use tonic::{
 
 use super::secure;
 use crate::{
-    exclusion::is_at,
     exit::{Failure, Kind},
     tools::{
         print,
@@ -38,6 +37,10 @@ const CHECKSUM: usize = 32;
 /// The advice if a call fails before any byte of the backup.
 const AT_FIRST: &str = "make sure that --endpoints is a client URL of the member and not a peer URL; then save it \
     again";
+
+/// The advice if the member has no leader that could confirm its state.
+const NO_LEADER: &str = "save from a member that reaches the majority. If that is lost, add --without-leader, and the \
+    backup may lack acknowledged writes; or stop the member, and run `oarlock snapshot export`";
 
 /// Saves a backup of a member's state.
 ///
@@ -138,6 +141,10 @@ fn refused(url: &str, status: &Status, help: &'static str) -> Failure {
     };
     let (kind, help) = if is_denied {
         (Kind::Usage, "give a user with the role root as --user, and its password")
+    } else if status.message().contains("no leader") {
+        (Kind::Io, NO_LEADER)
+    } else if status.code() == Code::FailedPrecondition {
+        (Kind::Io, "do as the member says, or save from another one")
     } else {
         (Kind::Io, help)
     };
@@ -159,6 +166,9 @@ async fn fetch_in_time(url: &str, flags: &SaveFlags, part: &Part) -> Result<Stri
 async fn fetch(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Failure> {
     let channel = connect(url, flags).await?;
     let mut request = Request::new(SnapshotRequest {});
+    if !flags.without_leader {
+        request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
+    }
     if let Some(token) = log_in(url, flags, channel.clone()).await? {
         request.metadata_mut().insert("token", token);
     }
@@ -208,23 +218,36 @@ pub(super) struct Part {
 
 impl Part {
     pub(super) fn create(target: &Path) -> Result<Self, Failure> {
-        let path = PathBuf::from(format!("{}.part", target.display()));
-        let failed = |error| cannot("create", &path, error);
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let file = options.open(&path).map_err(failed)?;
-
-        // Any other error means that the file system has no locks.
-        let is_locked = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
-        // Another process may have renamed the file between the open and the lock. It is then a finished backup.
-        if is_locked || !is_at(&file, &path) {
-            let error = format!("another process is saving a backup to {}", target.display());
-            let help = "wait until it has ended, or give another file";
-            return Err(Failure::new(Kind::InUse, error).at(&path, None).help(help));
+        if fs::metadata(target).is_ok_and(|found| !found.is_file()) {
+            let error =
+                format!("{} is no regular file, and the backup would replace it", target.display());
+            let help = "give the name of a file, which is written beside it first and then renamed";
+            return Err(Failure::new(Kind::Usage, error).at(target, None).help(help));
         }
 
-        file.set_len(0).map_err(failed)?;
-        Ok(Self { file, path })
+        let path = PathBuf::from(format!("{}.part", target.display()));
+        let failed = |error| cannot("create", &path, error);
+        let in_use = || {
+            let error = format!("another process is saving a backup to {}", target.display());
+            let help = "wait until it has ended, or give another file";
+            Failure::new(Kind::InUse, error).at(&path, None).help(help)
+        };
+
+        // Others may be able to read a file that was left here, whatever its mode becomes.
+        if let Ok(left) = fs::symlink_metadata(&path) {
+            let file = if left.is_file() { File::open(&path).ok() } else { None };
+            if file.as_ref().is_some_and(|file| !lock(file, &path)) {
+                return Err(in_use());
+            }
+            fs::remove_file(&path).map_err(failed)?;
+        }
+
+        let mut options = OpenOptions::new();
+        match options.read(true).write(true).create_new(true).mode(0o600).open(&path) {
+            Ok(file) if lock(&file, &path) => Ok(Self { file, path }),
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failed(error)),
+            _ => Err(in_use()),
+        }
     }
 
     fn write(&self, bytes: &[u8]) -> Result<(), Failure> {
@@ -250,6 +273,13 @@ impl Drop for Part {
     }
 }
 
+/// Locks `file`. Returns whether no other process holds it, or has renamed or removed it since it was opened at `path`.
+fn lock(file: &File, path: &Path) -> bool {
+    // Any other error means that the file system has no locks.
+    let is_locked = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+    !is_locked && is_at(file, path)
+}
+
 fn cannot(what: &str, path: &Path, error: io::Error) -> Failure {
     let usual = "give a file in a directory that has room and that you may write to";
     let help = oarlock_etcd_config::file_advice(&error, usual);
@@ -262,6 +292,19 @@ fn cannot(what: &str, path: &Path, error: io::Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_regular_file_is_replaced() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let [socket, link] = ["socket", "link"].map(|name| dir.path().join(name));
+        drop(std::os::unix::net::UnixListener::bind(&socket).expect("a socket"));
+        std::os::unix::fs::symlink(&socket, &link).expect("a link");
+
+        for target in [&socket, &link] {
+            let refusal = Part::create(target).err().expect("refused");
+            assert!(refusal.text().contains("no regular file"), "{}", refusal.text());
+        }
+    }
 
     /// Two jobs that save to the same file would otherwise write into each other's backup, and both report success.
     #[test]
@@ -279,5 +322,27 @@ mod tests {
         drop(second);
         assert_eq!(fs::read(&target).expect("unchanged"), b"first", "the second was not finished");
         assert_eq!(fs::read_dir(dir.path()).expect("there").count(), 1, "a part is left");
+    }
+
+    #[test]
+    fn a_file_or_link_that_was_left_gets_no_byte_of_the_backup() {
+        use std::os::unix::fs::{PermissionsExt, symlink};
+
+        let dir = tempfile::tempdir().expect("a directory");
+        let [target, part, public] =
+            ["backup.db", "backup.db.part", "public"].map(|name| dir.path().join(name));
+        fs::write(&public, "old").expect("room");
+        fs::set_permissions(&public, fs::Permissions::from_mode(0o666)).expect("its owner");
+
+        for leave in [fs::hard_link::<&Path, &Path>, symlink] {
+            leave(&public, &part).expect("a link");
+            let backup = Part::create(&target).expect("nobody holds it");
+            backup.write(b"secret").expect("room");
+            backup.finish(&target).expect("the same directory");
+
+            let mode = fs::symlink_metadata(&target).expect("saved").permissions().mode();
+            assert_eq!(mode & 0o777, 0o600, "D8");
+            assert_eq!(fs::read(&public).expect("there"), b"old", "D8");
+        }
     }
 }

@@ -3,15 +3,17 @@
 use bytes::Bytes;
 use oarlock_kv::command;
 use oarlock_membership::{ChangeEntry, EntryKind, EntryView};
-use oarlock_raftnode::{AttributeUpdate, ComparisonStep, Payload, bootstrap::Metadata};
+use oarlock_raftnode::bootstrap::Metadata;
+use oarlock_raftnode::wire::{AttributeUpdate, ComparisonStep, Payload};
 use oarlock_wal::{Content, Entry, HardState};
 
 /// The owner of the log, or `None` if the log is not a server's.
 pub(super) fn owner(metadata: &Bytes) -> Option<String> {
-    let Metadata { id, cluster_id, incarnation, birth, rescue_epoch, .. } =
+    let Metadata { id, cluster_id, incarnation, directory_id, rescue_epoch, .. } =
         Metadata::decode(metadata.clone()).ok()?;
     Some(format!(
-        "member {id:x} of cluster {cluster_id:x}, incarnation {incarnation}, birth {birth:016x}, rescues {rescue_epoch}"
+        "member {id:x} of cluster {cluster_id:x}, incarnation {incarnation}, birth {directory_id:016x}, \
+         rescues {rescue_epoch}"
     ))
 }
 
@@ -82,7 +84,7 @@ fn normal(entry: &Entry) -> String {
         Ok(Payload::Levels(to)) => format!("the cluster rises to level {to}"),
         Ok(Payload::Comparison { id, step }) => match step {
             ComparisonStep::Begin => "members compare their states here".to_owned(),
-            ComparisonStep::Answer { index, fingerprint } => {
+            ComparisonStep::Answer { index, fingerprint, .. } => {
                 format!("member {:x} had the state {fingerprint:016x} at entry {index}", id.origin)
             }
             other => format!("{other:?}"),
@@ -99,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rise_is_shown_in_words() {
+    fn a_level_upgrade_is_shown_in_words() {
         let data = Payload::Levels(Levels { library: 1, machine: 2 }).encode();
         assert_eq!(entry(&Entry::new(7, 1, 0, data)), "the cluster rises to level 1.2");
     }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use oarlock_etcd_config::{DumpFlags, Payload};
-use oarlock_wal::{Content, Entry, Error, News, Options, Record};
+use oarlock_wal::{Content, Entry, Error, FollowEvent, Options, Record};
 use serde::Serialize;
 
 use super::{LogDirs, describe};
@@ -56,14 +56,16 @@ fn follow(dir: &Path, printer: &mut Printer<impl Write>) -> Result<(), Failure> 
     loop {
         let news = follow.poll().map_err(|error| fault::log(&error, dir))?;
         let printed = match news {
-            News::Nothing => {
+            FollowEvent::Nothing => {
                 let flushed = printer.out.flush();
                 thread::sleep(POLL);
                 flushed
             }
-            News::Segment(record) => printer.record(&record),
-            News::Batch(records) => records.iter().try_for_each(|record| printer.record(record)),
-            News::Missed { from, to } => printer.missed(from, to),
+            FollowEvent::Segment(record) => printer.record(&record),
+            FollowEvent::Batch(records) => {
+                records.iter().try_for_each(|record| printer.record(record))
+            }
+            FollowEvent::Missed { from, to } => printer.missed(from, to),
             other => printer.text(&format!("{other:?}")),
         };
 

@@ -3,16 +3,17 @@
 use std::{path::Path, process::ExitCode};
 
 use oarlock_etcd_config::RepairFlags;
+use oarlock_etcd_config::print_stderr;
 use oarlock_raftnode::storage::SnapshotHead;
 use oarlock_wal::{
     EntryId, Options, SnapshotMark,
-    repair::{ApplyOptions, Finding, Plan, Remedy, RepairError, Weight},
+    repair::{ApplyOptions, Finding, Plan, Remedy, RepairError, Severity},
     snapshot::{self, Damage, SnapshotReader},
 };
 
 use super::{EXIT_FOUND, LogDirs, print, print_json};
 use crate::{
-    exit::{Failure, Kind, print_stderr},
+    exit::{Failure, Kind},
     fault,
 };
 
@@ -47,8 +48,8 @@ pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
     }
     if !flags.apply {
         if !flags.json {
-            let flags = match plan.weight() {
-                Weight::Nothing => "--apply",
+            let flags = match plan.severity() {
+                Severity::Nothing => "--apply",
                 _ => "--apply --accept-loss",
             };
             print(&format!("nothing was changed: to repair, run again with {flags}\n"))?;
@@ -76,7 +77,7 @@ fn apply(plan: &Plan, flags: &RepairFlags) -> Result<(), Failure> {
         None => String::new(),
     };
     print(&format!("done: the log ends with {}{copy}\n", done.last))?;
-    if plan.weight() > Weight::Nothing {
+    if plan.severity() > Severity::Nothing {
         print(
             "this member may have lost acknowledged writes: never let it rejoin its old cluster\n",
         )?;

@@ -81,7 +81,8 @@ fn writes_above_the_stored_commit_index_are_included_and_reported() {
         let commit = member.client()?.status()?.index;
         member.client()?.put("late", "v")?;
         member.kill();
-        let log = Options::new().open(member.flags.data_dir.join("member/wal"))?;
+        let log =
+            Options::new().maintainer(false).open(member.flags.data_dir.join("member/wal"))?;
         let hard_state = Some(HardState { commit, ..log.hard_state() });
         let end = log.append(&Batch { hard_state, ..Batch::default() })?.lsn();
         let dir = scratch.path().join("crashed");

@@ -14,7 +14,7 @@ use oarlock_tests::{
 };
 use serde_json::Value;
 
-use super::{BOUND, Etcd, copy, files, keys, prints, restore_flags, text};
+use super::{BOUND, Etcd, copy, etcd_restore_flags, files, keys, prints, restore_flags, text};
 use crate::sysexits::{EX_CONFIG, EX_TEMPFAIL, EX_USAGE};
 
 /// The name of etcd's only segment.
@@ -55,8 +55,10 @@ fn restore_by_etcd(ctl: &Path, backup: &Path, flags: &Flags, extra: &[&str]) -> 
     let tool = Some(ctl.with_file_name("etcdutl")).filter(|tool| tool.exists());
     let mut command = Command::new(tool.as_deref().unwrap_or(ctl));
     command.env_clear().env("ETCDCTL_API", "3").arg("snapshot");
-    let output =
-        command.args(restore_flags(text(backup), flags, &flags.peer_url())).args(extra).output()?;
+    let output = command
+        .args(etcd_restore_flags(text(backup), flags, &flags.peer_url()))
+        .args(extra)
+        .output()?;
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }

@@ -79,6 +79,41 @@ fn a_volume_of_root_is_named_with_its_whole_path_and_the_advice_works() {
     });
 }
 
+#[test]
+fn the_owner_is_named_whichever_step_of_the_start_is_denied() {
+    if !rustix::process::geteuid().is_root() {
+        return oarlock_tests::skip("root");
+    }
+    scenario("denied steps", |scratch| {
+        let volume = tempfile::tempdir()?;
+        fs::set_permissions(volume.path(), fs::Permissions::from_mode(0o755))?;
+        let binary = copy_server(volume.path())?;
+        for (name, flag) in [
+            ("plain", "--pre-vote=true"),
+            ("certificate", "--peer-auto-tls"),
+            ("log", "--wal-dir=log.oarlock/wal"),
+            ("socket", "--listen-metrics-urls=unix://socket.oarlock/metrics"),
+            ("key", "--auth-token=jwt,sign-method=HS256,priv-key=key.oarlock/key"),
+        ] {
+            let mut flags = Flags::new(Path::new(""), name)?;
+            flags.extra.push(flag.to_owned());
+            let dir = volume.path().join(&flags.data_dir);
+            fs::create_dir(&dir)?;
+            fs::set_permissions(&dir, fs::Permissions::from_mode(0o700))?;
+
+            let mut command = flags.command(&binary);
+            command.current_dir(volume.path()).uid(USER).gid(USER);
+            let log = scratch.path().join(name).with_extension("log");
+            let mut refused = Process::spawn(name, &mut command, &log)?;
+            refused.wait(BOUND)?;
+
+            let said = refused.log_text();
+            assert!(said.contains("is owned by user 0"), "{flag}: {said}");
+        }
+        Ok(())
+    });
+}
+
 /// Such a link looks like a dangling one, but the advice to mount its target would not help.
 #[test]
 fn a_link_into_a_closed_directory_is_refused_for_its_permissions() {

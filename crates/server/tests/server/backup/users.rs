@@ -13,13 +13,13 @@ use oarlock_kv::{
     command::{Action, Entry},
 };
 use oarlock_membership::ProposalId;
-use oarlock_raftnode::Payload;
+use oarlock_raftnode::wire::Payload;
 use oarlock_tests::{
     Flags, Member, Outcome, Process, Scratch, etcdctl, eventually, require, scenario, server_binary,
 };
 use serde_json::Value;
 
-use super::{BOUND, Etcd, fails, prints, restore_flags, text};
+use super::{BOUND, Etcd, etcd_restore_flags, fails, prints, restore_flags, text};
 use crate::sysexits::EX_USAGE;
 
 const ROOT: &str = "--user=root:top:secret";
@@ -105,7 +105,7 @@ fn users_go_from_an_etcd_to_oarlock_and_back_with_their_passwords() {
         etcdctl(
             &ctl,
             &url,
-            &[&["snapshot"], &restore_flags(text(&back), &flags, &peer_url)[..]].concat(),
+            &[&["snapshot"], &etcd_restore_flags(text(&back), &flags, &peer_url)[..]].concat(),
         )?;
         let _etcd = Process::spawn(
             "etcd",
@@ -155,7 +155,7 @@ fn anonymous(change: Change) -> Entry {
 /// Writes a backup with one key, and with users enabled whose root has a password that nobody knows.
 fn write_locked(file: &Path) -> Outcome {
     let mut store = Store::new(Level::Users);
-    let put = oarlock_kv::txn::TxnRequest::put_if_absent("key", "value");
+    let put = oarlock_kv::pb::TxnRequest::put_if_absent("key", "value");
     store.apply(&oarlock_kv::pb::command::Op::Txn(put), Answer::Unwanted)?;
     for change in [
         Change::AddUser { user: "root".into(), password: Some(PasswordHash::new(b"lost")) },
@@ -184,7 +184,7 @@ fn a_restore_without_users_is_the_way_back_in() {
         // A script that gives credentials goes on working.
         prints(&["save", text(&open), "--endpoints", &member.flags.client_url(), ROOT])?;
         let store =
-            backup::read_with(&&fs::read(&open)?[..], Checksum::Required, UsersPolicy::Keep)?.store;
+            backup::read(&&fs::read(&open)?[..], Checksum::Required, UsersPolicy::Keep)?.store;
         assert_eq!((store.size().keys, store.users()), (1, &Default::default()));
         Ok(())
     });
@@ -220,6 +220,7 @@ fn no_form_of_a_dump_shows_a_hash() {
 
         let dir = scratch.path().join("log");
         let log = oarlock_wal::Options::new()
+            .maintainer(false)
             .segment_size(32 << 10)
             .create(&dir, b"unreadable metadata")?;
         for (index, change) in (1..).zip(changes) {

@@ -15,7 +15,7 @@ const I64_MAX: &str = "9223372036854775807";
 const LONGEST: &str = "18000000000000000000s";
 
 /// Each flag, with its lowest and its highest value.
-const EDGES: [(&str, [&str; 2]); 16] = [
+const EDGES: [(&str, [&str; 2]); 17] = [
     ("heartbeat-interval", ["1", "10000"]),
     ("election-timeout", ["5", "50000"]),
     ("founding-delay", ["0", "1ns"]), // a founder would wait for the longest one
@@ -28,6 +28,7 @@ const EDGES: [(&str, [&str; 2]); 16] = [
     ("max-txn-ops", ["0", U64_MAX]),
     ("max-concurrent-streams", ["1", "4294967295"]),
     ("max-learners", ["0", U64_MAX]),
+    ("warning-unary-request-duration", ["1ns", LONGEST]),
     ("watch-progress-notify-interval", ["1ns", LONGEST]),
     ("auth-token-ttl", ["0", U64_MAX]),
     ("bcrypt-cost", ["0", U64_MAX]),
@@ -60,7 +61,8 @@ fn every_numeric_flag_is_listed_here() {
     let flags = words.windows(2).filter(|pair| numeric.contains(&pair[1]));
 
     let mut flags: Vec<_> = flags.map(|pair| pair[0].trim_start_matches('-')).collect();
-    let mut listed = EDGES.map(|(flag, _)| flag);
+    let mut listed = EDGES.map(|(flag, _)| flag).to_vec();
+    listed.push("bump-revision"); // only a rescue takes it
     flags.sort_unstable();
     listed.sort_unstable();
     assert_eq!(flags, listed);

@@ -5,8 +5,8 @@ use std::fmt::Write;
 use oarlock_server::pb::{
     etcdserverpb::{
         CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest,
-        RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, ResponseHeader, TxnRequest,
-        TxnResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+        RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
+        WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
         compare::{CompareResult, CompareTarget, TargetUnion},
         kv_client::KvClient,
         lease_client::LeaseClient,
@@ -21,11 +21,9 @@ use oarlock_tests::Outcome;
 use tokio::sync::mpsc;
 use tonic::{
     Request, Status, Streaming,
-    client::Grpc,
-    codegen::{http::uri::PathAndQuery, tokio_stream::wrappers::ReceiverStream},
+    codegen::tokio_stream::wrappers::ReceiverStream,
     transport::{Channel, Endpoint},
 };
-use tonic_prost::ProstCodec;
 
 /// The key through which apiservers agree on which of them compacts.
 const COMPACT_KEY: &str = "compact_rev_key";
@@ -159,11 +157,7 @@ impl Caller {
 
     /// Merges the messages. An etcd before 3.7 does not know the method, and apiservers then use `Range`.
     async fn range_stream(&self, request: RangeRequest) -> Result<String, Status> {
-        let mut client = Grpc::new(self.channel.clone());
-        client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let path = PathAndQuery::from_static("/etcdserverpb.KV/RangeStream");
-        let codec = ProstCodec::<RangeRequest, RangeStreamResponse>::default();
-        let answer = client.server_streaming(Request::new(request.clone()), path, codec).await;
+        let answer = KvClient::new(self.channel.clone()).range_stream(request.clone()).await;
         if answer.as_ref().is_err_and(|status| status.code() == tonic::Code::Unimplemented) {
             return self.range(request).await;
         }

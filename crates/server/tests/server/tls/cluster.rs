@@ -17,8 +17,8 @@ fn secure(flags: &mut Flags, files: &Certificates, own: &Pair) {
     flags.extra.extend(arg("--peer-trusted-ca-file", &files.ca()));
 }
 
-/// Founds a cluster of three whose members share the certificate `own`. Also returns their `--initial-cluster`.
-fn found(
+/// Bootstraps a cluster of three whose members share the certificate `own`. Also returns their `--initial-cluster`.
+pub(super) fn bootstrap(
     scratch: &Scratch,
     files: &Certificates,
     own: &Pair,
@@ -46,11 +46,11 @@ fn found(
 }
 
 #[test]
-fn members_found_and_join_a_cluster_over_tls() {
+fn members_bootstrap_and_join_a_cluster_over_tls() {
     scenario("tls members", |scratch| {
         let files = Certificates::new(scratch)?;
         let own = files.issue("member", &local())?;
-        let (members, initial) = found(scratch, &files, &own, |_| Vec::new())?;
+        let (members, initial) = bootstrap(scratch, &files, &own, |_| Vec::new())?;
         members[0].client()?.put("k", "v")?;
 
         let mut flags = Flags::new(scratch.path(), "m4")?;
@@ -141,7 +141,7 @@ fn half_open_connections_hold_up_neither_members_nor_clients() {
     scenario("tls half-open", |scratch| {
         let files = Certificates::new(scratch)?;
         let own = files.issue("member", &local())?;
-        let (mut members, _) = found(scratch, &files, &own, |flags| {
+        let (mut members, _) = bootstrap(scratch, &files, &own, |flags| {
             let url = flags.client_url();
             let urls = format!("{url},{}", url.replace("http:", "https:"));
             let election = ["--election-timeout".into(), "3000".into()];

@@ -1,4 +1,4 @@
-//! A backup that founds members with https URLs.
+//! A backup that bootstraps members with https URLs.
 
 use std::process::Command;
 

@@ -49,3 +49,34 @@ fn a_start_names_unfit_issuers_foreign_lists_and_its_own_faults() {
         Ok(())
     });
 }
+
+#[test]
+fn a_certificate_near_its_end_is_reported_until_its_file_is_replaced() {
+    scenario("near its end", |scratch| {
+        let certificates = Certificates::new(scratch)?;
+        let issue = |until: SystemTime| {
+            certificates.issue("own", &Request::new(["127.0.0.1"]).valid(until - 24 * HOUR, until))
+        };
+        let seconds = |time: SystemTime| {
+            time.duration_since(SystemTime::UNIX_EPOCH).expect("later").as_secs()
+        };
+        let soon = SystemTime::now() + HOUR;
+        let mut served = Served::start(scratch, &issue(soon)?, &[])?;
+        let port = served.member.flags.client_port;
+        let reports = |end| {
+            let page = oarlock_tests::http_get(port, "/metrics").ok()?.body;
+            let mut ends =
+                page.lines().filter(|line| line.starts_with("oarlock_certificate_not_after"));
+            ends.any(|line| line.ends_with(&format!(" {}", seconds(end)))).then_some(())
+        };
+
+        served.member.process()?.wait_for_log("a certificate expires soon", BOUND)?;
+        assert_eq!(reports(soon), Some(()), "C13");
+
+        let later = soon + 20 * HOUR;
+        issue(later)?;
+        eventually("C13: the new end, without a handshake", BOUND, || reports(later))?;
+        assert_eq!(served.member.log_text().matches("expires soon").count(), 1);
+        Ok(())
+    });
+}

@@ -5,7 +5,7 @@ use std::{fs, process::Command, time::Duration};
 use oarlock_tests::{Client, ListedMember, Outcome, Process, Scratch, scenario, skip};
 
 use super::{BOUND, MOVED, READY};
-use crate::sysexits::EX_CONFIG;
+use crate::sysexits::{EX_CONFIG, EX_IOERR};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_oarlock");
 /// Set in the process that runs a test in its namespace.
@@ -118,7 +118,7 @@ fn a_member_advertises_the_address_of_the_default_route_and_keeps_its_peer_url()
         assert_eq!(sole_member()?.client_urls, ["http://10.77.0.5:2379"]);
         let log = stop(member)?;
         assert!(log.contains("advertised as http://10.77.0.1:2380"), "{log}");
-        assert!(!log.contains(UPDATE), "{log}");
+        assert!(log.contains(UPDATE) && log.contains("=http://10.77.0.5:2380`"), "{log}");
         Ok(())
     });
 }
@@ -131,7 +131,7 @@ fn localhost_stays_without_a_default_route_and_is_warned_of_until_its_update() {
         assert_eq!(sole_member()?.peer_urls, ["http://localhost:2380"]);
         assert_eq!(sole_member()?.client_urls, ["http://localhost:2379"]);
         let log = stop(member)?;
-        assert!(log.contains("this machine has no default route"), "{log}");
+        assert!(log.contains("no default route for IPv4 was found"), "{log}");
 
         run(ROUTE);
         let mut member = start(scratch, "one", WIDE)?;
@@ -151,7 +151,7 @@ fn localhost_stays_without_a_default_route_and_is_warned_of_until_its_update() {
 }
 
 #[test]
-fn a_wiped_founder_with_a_derived_url_does_not_found_beside_its_cluster() {
+fn a_wiped_founder_with_a_derived_url_does_not_bootstrap_beside_its_cluster() {
     in_namespace(|scratch| {
         run(ROUTE);
         let mut founder = start(scratch, "one", WIDE)?;
@@ -169,6 +169,79 @@ fn a_wiped_founder_with_a_derived_url_does_not_found_beside_its_cluster() {
         let log = wiped.log_text();
         assert!(!log.contains("serving clients"), "M9: it has bootstrapped again: {log}");
         assert_eq!(code, Some(EX_CONFIG), "{log}");
+        Ok(())
+    });
+}
+
+/// Grows a founder, and wipes it. Its two bootstraps follow the commands `before` and `between`.
+fn wipe_and_start_first(scratch: &Scratch, before: &str, between: &str) -> Outcome {
+    run(before);
+    let founder = start(scratch, "one", WIDE)?;
+    client()?.member_update(sole_member()?.id, "http://10.77.0.1:2380")?;
+    client()?.member_add("http://10.77.0.1:2382", false)?;
+    let flags = "--listen-peer-urls http://10.77.0.1:2382 --initial-advertise-peer-urls http://10.77.0.1:2382 \
+        --initial-cluster-state existing --initial-cluster one=http://10.77.0.1:2380,two=http://10.77.0.1:2382 \
+        --listen-client-urls http://127.0.0.1:2381 --advertise-client-urls http://127.0.0.1:2381";
+    let second = start(scratch, "two", flags)?;
+    stop(second)?;
+    stop(founder)?;
+
+    fs::remove_dir_all(scratch.path().join("one.oarlock"))?;
+    run(between);
+    let mut wiped = start(scratch, "one", WIDE)?;
+    let _second = spawn(scratch, "two", flags)?;
+    let code = wiped.wait(BOUND).ok().and_then(|status| status.code());
+    assert_eq!(code, Some(EX_CONFIG), "M9: it serves a second cluster: {}", wiped.log_text());
+
+    let again = spawn(scratch, "one", WIDE)?.wait(BOUND)?;
+    assert_eq!(again.code(), Some(EX_CONFIG));
+    Ok(())
+}
+
+#[test]
+fn a_wiped_founder_that_now_derives_its_url_stops_when_its_cluster_dials_it() {
+    in_namespace(|scratch| wipe_and_start_first(scratch, "true", ROUTE));
+}
+
+#[test]
+fn a_wiped_founder_that_has_lost_its_route_stops_when_its_cluster_dials_it() {
+    in_namespace(|scratch| wipe_and_start_first(scratch, ROUTE, "ip route del default"));
+}
+
+#[test]
+fn an_address_that_the_machine_lacks_ends_the_start_with_a_code_that_is_retried() {
+    in_namespace(|scratch| {
+        let line = "--listen-peer-urls http://10.77.0.9:2380";
+        assert_eq!(spawn(scratch, "one", line)?.wait(BOUND)?.code(), Some(EX_IOERR));
+
+        run("ip address add 10.77.0.9/24 dev here");
+        start(scratch, "one", line).map(drop)
+    });
+}
+
+/// No name server can be reached from the namespace.
+#[test]
+fn a_member_that_cannot_resolve_what_may_be_its_own_entry_asks_for_no_admission() {
+    in_namespace(|scratch| {
+        let list =
+            "--self-repair --initial-cluster one=http://localhost:2380,two=http://127.0.0.1:2382";
+        stop(start(scratch, "one", "")?)?;
+        let _one = start(scratch, "one", list)?;
+        let named = client()?.member_add("http://two.invalid:2382", true)?;
+
+        let flags = "--listen-peer-urls http://127.0.0.1:2382 --initial-advertise-peer-urls http://127.0.0.1:2382 \
+            --listen-client-urls http://127.0.0.1:2381 --advertise-client-urls http://127.0.0.1:2381";
+        let mut two = spawn(scratch, "two", &format!("{flags} {list}"))?;
+        let code = two.wait(BOUND).ok().and_then(|status| status.code());
+
+        let log = two.log_text();
+        let last = log.lines().last().unwrap_or_default();
+        assert!(code == Some(EX_IOERR) && last.contains("two.invalid"), "M26: {log}");
+        let members = client()?.members()?;
+        assert!(
+            members.len() == 2 && members.iter().any(|member| member.id == named),
+            "{members:?}"
+        );
         Ok(())
     });
 }

@@ -3,6 +3,8 @@
 //! Such a member has, or passes through, a state from before users were enabled.
 
 use std::{
+    io::{self, Write},
+    net::TcpStream,
     sync::atomic::{AtomicBool, Ordering},
     thread,
 };
@@ -13,7 +15,8 @@ use super::{table::refusals_without_a_login, *};
 const SHORT_LOG: &[&str] = &["--snapshot-count=20", "--snapshot-catchup-entries=5"];
 
 /// The texts with which a member says that it cannot answer now.
-const UNAVAILABLE: [&str; 3] = ["no leader", "leader changed", "request timed out"];
+const UNAVAILABLE: [&str; 4] =
+    ["no leader", "leader changed", "request timed out", "has not reached a leader"];
 
 /// Three members without users, whose keys are public so far.
 fn open_cluster(scratch: &Scratch, extra: &[&str]) -> Outcome<Cluster> {
@@ -122,7 +125,7 @@ fn a_member_that_restores_a_snapshot_serves_nobody_without_the_right() {
 }
 
 #[test]
-fn a_member_without_users_that_returns_alone_stays_closed_only_if_it_is_strict() {
+fn a_member_without_users_that_returns_alone_stays_closed_unless_it_is_told() {
     scenario("returning alone", |scratch| {
         let mut cluster = open_cluster(scratch, &[])?;
         cluster.members[2].stop(BOUND)?;
@@ -130,6 +133,7 @@ fn a_member_without_users_that_returns_alone_stays_closed_only_if_it_is_strict()
             member.kill();
         }
         let last = &mut cluster.members[2];
+        last.flags.extra.push("--strict-auth-check=false".into());
         last.spawn()?;
         let read = json!({"key": "k/a", "serializable": true});
         let answer = eventually("a read", BOUND, || {
@@ -138,8 +142,38 @@ fn a_member_without_users_that_returns_alone_stays_closed_only_if_it_is_strict()
         assert_eq!(answer["count"], 1);
 
         last.kill();
-        last.flags.extra.push("--strict-auth-check".into());
-        start_under_calls(last, |it| it.process()?.wait_for_log("may be out of date", 3 * BOUND))
+        last.flags.extra.pop();
+        start_under_calls(last, |it| it.process()?.wait_for_log("may be out of date", 3 * BOUND))?;
+        assert!(!status_page(last, None)?.contains("digest"), "U11");
+        Ok(())
+    });
+}
+
+fn status_page(member: &Member, caller: Option<&Client>) -> Outcome<String> {
+    let mut socket = TcpStream::connect(("127.0.0.1", member.flags.client_port))?;
+    socket.set_read_timeout(Some(BOUND))?;
+    let token = caller.map(|caller| format!("Authorization: {}\r\n", caller.token()));
+    write!(socket, "GET /debug/raft/status HTTP/1.0\r\n{}\r\n", token.unwrap_or_default())?;
+    let page = io::read_to_string(socket)?;
+    assert!(page.contains("\"revision\""), "{page}");
+    Ok(page)
+}
+
+#[test]
+fn with_users_only_root_sees_the_digests_of_the_state() {
+    scenario("digests", |scratch| {
+        let member = start(scratch, &[])?;
+        eventually("digests without users", BOUND, || {
+            status_page(&member, None).ok()?.contains("state_digest").then_some(())
+        })?;
+
+        let root = enable(&member)?;
+        let ann = root.add_user("ann", &[("READ", "a", "z")])?;
+        assert!(status_page(&member, Some(&root))?.contains("state_digest"));
+        for caller in [None, Some(&ann), Some(&root.with_token(Some("invented")))] {
+            assert!(!status_page(&member, caller)?.contains("digest"), "U11");
+        }
+        Ok(())
     });
 }
 

@@ -11,7 +11,7 @@ use oarlock_service::Rng;
 use super::ALL;
 use super::ledger::{self, Fate, Ledger};
 use super::member::{Begin, CHILD, REPORT};
-use crate::support::{BOUND, Sites, until};
+use crate::support::{BOUND, Sites, wait_for};
 
 /// More than lie between two snapshots, so a member that was down needs one.
 const PROGRESS: usize = 60;
@@ -170,7 +170,7 @@ impl Cluster {
     }
 
     pub(super) fn leader(&mut self) -> usize {
-        until("a leader", || ALL.into_iter().find(|&site| self.ask(site, "leads") == "true"))
+        wait_for("a leader", || ALL.into_iter().find(|&site| self.ask(site, "leads") == "true"))
     }
 
     /// Waits until the callers of each of these members have got more answers.
@@ -196,11 +196,11 @@ impl Cluster {
     /// the number of new commands in it.
     pub(super) fn check(&mut self) -> usize {
         for site in ALL {
-            until("three voters", || (self.ask(site, "voters") == "3").then_some(()));
+            wait_for("three voters", || (self.ask(site, "voters") == "3").then_some(()));
             self.ask(site, "pause");
         }
         // A command with an unknown outcome can still take effect between two reads.
-        let state = until("equal states", || {
+        let state = wait_for("equal states", || {
             let states = ALL.map(|site| self.ask(site, "state"));
             for state in &states {
                 let (_, applied) = state.split_once(' ').expect("marks and ids");

@@ -90,7 +90,7 @@ impl Host {
 
 impl<M: StateMachine> Member<M> {
     /// Whether the member is in service, and its disk has lost nothing.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         !self.host.is_retired && self.loss.is_none()
     }
 

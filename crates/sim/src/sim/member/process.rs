@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use oarlock_core::bootstrap::Recovered;
+use oarlock_core::bootstrap::BootState;
 use oarlock_core::driver::snapshot::{SnapshotNotice, Written};
 use oarlock_core::{Busy, Event, Role, StateMachine, Vitals};
 use oarlock_logstore::WalStore;
@@ -123,7 +123,7 @@ impl<M: StateMachine> Process for SimProcess<M> {
         match activity {
             Activity::Started(recovered) => {
                 trace.log(id, || {
-                    let Recovered { incarnation, first_index, last_index, .. } = recovered;
+                    let BootState { incarnation, first_index, last_index, .. } = **recovered;
                     let state = text::hard_state(&recovered.hard_state);
                     format!("starts life {incarnation}: {state}, log {first_index}..{last_index}")
                 });
@@ -233,8 +233,8 @@ impl<M: StateMachine> Node<M> {
                 let reply = if result.is_ok() { Reply::Changed } else { Reply::Unknown };
                 self.process.answer(id, reply);
             }
-            Event::SnapshotWanted(wish) => {
-                trace.log(self.id, || format!("needs a snapshot for {}", wish.to));
+            Event::SnapshotWanted(wanted) => {
+                trace.log(self.id, || format!("needs a snapshot for {}", wanted.to));
                 self.jobs.push_back(Job::Notice(SnapshotNotice::Wanted));
             }
             Event::Quarantined(lost) => {
@@ -255,6 +255,6 @@ impl<M: StateMachine> Node<M> {
         } else {
             None
         };
-        self.core.set_pressure(pressure);
+        self.core.set_backpressure(pressure);
     }
 }

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 
 use oarlock_core::StartError;
-use oarlock_core::bootstrap::{BootError, Unwelcome, Verdict};
+use oarlock_core::bootstrap::{BootError, DirectoryVerdict, Unwelcome};
 use oarlock_logstore::{LogError, SnapshotError, WalStoreError};
 
 use crate::harness::{Error, Loss};
@@ -88,8 +88,8 @@ impl StartRefusal {
             // The state machine's own data has entries that the older log lacks.
             (Loss::Older, Self::Start(StartError::StateMachineAhead { .. })) => true,
             // An earlier start has found that out (M19).
-            (Loss::Disk | Loss::Older, Self::Boot(BootError::Verdict { verdict, .. })) => {
-                matches!(verdict, Verdict::LostEntries { .. })
+            (Loss::Disk | Loss::Older, Self::Boot(BootError::DirectoryVerdict { verdict, .. })) => {
+                matches!(verdict, DirectoryVerdict::LostEntries { .. })
             }
             // An older copy is a whole log. It starts, and the other members see what it lacks.
             (Loss::Disk | Loss::Older, _) => false,

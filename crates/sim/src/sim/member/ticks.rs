@@ -32,7 +32,7 @@ impl<M: StateMachine> Node<M> {
     ) -> Result<bool, Error> {
         self.core.advance_ticks(ticks);
         self.process.admission.count(&self.core);
-        self.send_last_words(cx);
+        self.send_final_heartbeats(cx);
         let stalls = self.detect_stall(config.election_timeout(), cx);
         self.publish();
         self.poll(cx)?;
@@ -79,13 +79,16 @@ impl<M: StateMachine> Node<M> {
     /// Publishes the member's attributes or profile, if the cluster has others.
     fn publish(&mut self) {
         self.process.publishes_in = self.process.publishes_in.saturating_sub(1);
-        if self.process.publishes_in > 0 || !self.core.is_driven() || self.core.vitals().leader == 0
+        if self.process.publishes_in > 0
+            || !self.core.is_participating()
+            || self.core.vitals().leader == 0
         {
             return;
         }
 
         let Some(own) = self.core.cluster().member(self.id) else { return };
-        let update = Attributes::unpublished(None, own, self.process.admission.birth, &self.core);
+        let update =
+            Attributes::unpublished(None, own, self.process.admission.directory_id, &self.core);
         let Some(update) = update.or_else(|| self.unpublished_profile()) else { return };
         self.process.publishes_in = PUBLISHED_AGAIN;
         self.propose([Proposal::Attributes(update)]);
@@ -104,7 +107,7 @@ impl<M: StateMachine> Node<M> {
         start.check_change(&next).map_err(|error| Error::Violation(format!("{error} (O42)")))?;
         self.reconfigure(&next);
 
-        let kept = self.core.snapshot_index() - self.core.superseded(None);
+        let kept = self.core.snapshot_index() - self.core.compaction_index(None);
         if kept != next.snapshot_catchup_entries.min(self.core.snapshot_index()) {
             return Err(Error::Violation(format!(
                 "keeps {kept} entries, against its new settings (O42)"

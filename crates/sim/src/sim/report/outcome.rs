@@ -44,7 +44,7 @@ pub struct Outcome {
     /// Times that operators gave a running member another version of the program.
     pub upgrades: u64,
     /// Times that a leader raised the levels.
-    pub rises: u64,
+    pub level_upgrades: u64,
     /// Times that a member's program was too old for its log or for the others.
     pub too_old: u64,
     /// Times that a member found that its disk hangs.
@@ -88,7 +88,7 @@ impl Outcome {
             snapshots,
             changes,
             upgrades,
-            rises,
+            level_upgrades,
             too_old,
             stalls,
             ended,
@@ -116,7 +116,7 @@ impl Outcome {
             ("snapshots taken by followers", snapshots),
             ("changes of the members", changes),
             ("members given another version", upgrades),
-            ("rises of the levels", rises),
+            ("rises of the levels", level_upgrades),
             ("members too old for their log or for the others", too_old),
             ("disks found to hang", stalls),
             ("members ended by their disks", ended),

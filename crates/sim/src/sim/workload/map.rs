@@ -90,6 +90,10 @@ impl StateMachine for Map {
     fn level_changed(&mut self, level: u32) {
         self.level = level;
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 impl SnapshotView for Map {

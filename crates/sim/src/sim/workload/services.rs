@@ -65,7 +65,7 @@ pub trait Services<M: StateMachine>: 'static {
     ///
     /// # Errors
     /// As for [`work`](Self::work).
-    fn hear(
+    fn handle_response(
         &mut self,
         on: &Running<'_, M>,
         at: Moment,

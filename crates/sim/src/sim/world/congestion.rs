@@ -73,7 +73,7 @@ impl Scenario {
         world.network.narrow = Some(NarrowLanes::new(offered * 100 / 60));
         fastrand::seed(self.seed);
         with_seeded_ids(|| {
-            world.found().expect("the founders agree");
+            world.bootstrap().expect("the founders agree");
             world.run_without_clients(LOAD_BEGINS);
             self.load_and_check(&mut world);
         });

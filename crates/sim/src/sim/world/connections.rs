@@ -119,7 +119,6 @@ impl<M: StateMachine> World<'_, M> {
     pub(super) fn choose_undiallable(&mut self, founders: u64) {
         if self.faults.contains(&Fault::Hidden) && founders > 2 {
             self.connections.hidden = Some(self.connections.random.within(1..founders + 1));
-            self.upgrades.without_first_release();
         }
     }
 
@@ -167,7 +166,7 @@ impl<M: StateMachine> World<'_, M> {
             return;
         };
         let has_leader = node.core.vitals().leader != 0;
-        if !node.process.admission.search.is_due(has_leader, timeout, time) {
+        if !node.process.admission.search.poll_due(has_leader, timeout, time) {
             return;
         }
 
@@ -215,13 +214,7 @@ impl<M: StateMachine> World<'_, M> {
     /// A member's hello for a peer.
     pub(super) fn introduce(&mut self, id: u64, peer: u64) -> Option<PeerInfo> {
         let node = self.cluster.node(id)?;
-        match node.process.admission.introduce(&node.core, &node.gate, peer) {
-            Ok(info) => Some(info),
-            Err(error) => {
-                self.cluster.witness.violation(format!("{id} has no hello for {peer}: {error}"));
-                None
-            }
-        }
+        Some(node.process.admission.introduce(&node.core, &node.gate, peer))
     }
 
     /// A step of a handshake leaves. It needs both directions, as TCP does.
@@ -265,7 +258,7 @@ impl<M: StateMachine> World<'_, M> {
             Step::Refusal(refusal) => {
                 // A member believes only the peers that it has dialled to send to them.
                 if !is_reverse {
-                    self.hear_refusal(dialler.0, acceptor, &refusal);
+                    self.handle_refusal(dialler.0, acceptor, &refusal);
                 }
                 self.end_handshake(link, number, None);
             }
@@ -280,7 +273,6 @@ impl<M: StateMachine> World<'_, M> {
         is_acceptor: bool,
     ) -> Result<(), Refusal> {
         let Some(pid) = self.pid_of(id) else { return Err(Refusal::Stopping) };
-        let is_connected = self.connections.is_open(pid, peer.id);
         let verdict = self.act(pid, |node, _| {
             let admission = &mut node.process.admission;
             let identified = if is_acceptor {
@@ -288,8 +280,7 @@ impl<M: StateMachine> World<'_, M> {
             } else {
                 admission.identity.check_acceptor(peer.cluster, peer.id, peer.id)
             };
-            Ok(identified
-                .and_then(|()| admission.admit(&mut node.core, &mut node.gate, peer, is_connected)))
+            Ok(identified.and_then(|()| admission.admit(&mut node.core, &mut node.gate, peer)))
         });
 
         let verdict = verdict.unwrap_or(Err(Refusal::Stopping));
@@ -317,7 +308,7 @@ impl<M: StateMachine> World<'_, M> {
         }
     }
 
-    fn hear_refusal(&mut self, id: u64, by: u64, refusal: &Refusal) {
+    fn handle_refusal(&mut self, id: u64, by: u64, refusal: &Refusal) {
         let Some(node) = self.cluster.node(id) else {
             return;
         };

@@ -13,13 +13,12 @@ use crate::harness::Transmission;
 use crate::sim::case::Fault;
 
 impl<M: StateMachine> World<'_, M> {
-    /// At which levels the cluster is founded: above 0 only if all members read them.
-    pub(super) fn founding_levels(&mut self) -> Levels {
+    /// At which levels the cluster is bootstrapped: above 0 only if all members read them.
+    pub(super) fn bootstrap_levels(&mut self) -> Levels {
         let mut random = Random::new(self.case.seed).named("founding levels");
         if self.faults.contains(&Fault::Levels) || !random.one_in(4) {
             return Levels::ZERO;
         }
-        self.upgrades.name_all_levels();
         self.upgrades.program(0).reads
     }
 
@@ -34,13 +33,13 @@ impl<M: StateMachine> World<'_, M> {
         let raised =
             self.act(pid, |node, _| Ok(node.raise_levels(|peer| connected.contains(&peer))));
         if let Some(to) = raised.flatten() {
-            self.count_rise(pid.0, to);
+            self.count_upgrade(pid.0, to);
         }
     }
 
-    pub(super) fn count_rise(&mut self, id: u64, to: Levels) {
+    pub(super) fn count_upgrade(&mut self, id: u64, to: Levels) {
         self.env.trace.log(id, || format!("raises the levels to {to}"));
-        self.outcome.rises += 1;
+        self.outcome.level_upgrades += 1;
     }
 
     /// Checks that the receiver has announced the levels that a packet needs (L2).
@@ -59,7 +58,7 @@ impl<M: StateMachine> World<'_, M> {
         let Some(member) = self.cluster.members.get(&id) else { return };
         let Some(node) = &member.node else { return };
         let reads = member.host.reads;
-        let holds = node.core.rises().in_log();
+        let holds = node.core.level_upgrades().in_log();
         if !reads.covers(holds) {
             let what = format!("{id} reads level {reads}, and its log is at level {holds} (L2)");
             self.cluster.witness.violation(what);

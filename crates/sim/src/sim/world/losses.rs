@@ -15,7 +15,6 @@ use raft::eraftpb::{Entry, EntryType};
 use super::World;
 use super::event::SimEvent;
 use crate::harness::Loss;
-use crate::sim::case::Fault;
 use crate::sim::member::process::Caller;
 use crate::sim::member::refusal::StartRefusal;
 use crate::sim::member::{Member, Node};
@@ -37,8 +36,8 @@ impl<M: StateMachine> World<'_, M> {
 
     /// Whether a majority holds all that is committed, on disks that have lost nothing, if this member loses its own.
     fn can_spare(&self, id: u64) -> bool {
-        let is_sound = self.cluster.members.get(&id).is_some_and(Member::is_sound);
-        if !is_sound || self.leader().is_none() || self.is_changing_members() {
+        let is_healthy = self.cluster.members.get(&id).is_some_and(Member::is_healthy);
+        if !is_healthy || self.leader().is_none() || self.is_changing_members() {
             return false;
         }
 
@@ -49,7 +48,7 @@ impl<M: StateMachine> World<'_, M> {
         })
     }
 
-    /// Whether a majority of `voters` has the last committed entry on sound disks, without that of member `id`.
+    /// Whether a majority of `voters` has the last committed entry on healthy disks, without that of member `id`.
     fn is_held_without(&self, id: u64, voters: &BTreeSet<u64>) -> bool {
         let committed = self.cluster.witness.committed();
         let term = self.cluster.witness.committed_term(committed);
@@ -58,7 +57,7 @@ impl<M: StateMachine> World<'_, M> {
             .filter(|voter| **voter != id)
             .filter_map(|voter| self.cluster.members.get(voter))
             .filter(|member| {
-                member.is_sound() && member.model.durable.term(committed).ok() == term
+                member.is_healthy() && member.model.durable.term(committed).ok() == term
             });
         voters.is_empty() || 2 * holders.count() > voters.len()
     }
@@ -109,7 +108,7 @@ impl<M: StateMachine> World<'_, M> {
 
     /// A member's machine is lost, and one with an empty disk takes its place.
     pub(super) fn lose_disk(&mut self, id: u64) {
-        if self.can_detect_losses() && self.can_spare(id) {
+        if self.can_spare(id) {
             self.replace_disk(id, SimDisk::new(), Loss::Disk);
         }
     }
@@ -127,7 +126,7 @@ impl<M: StateMachine> World<'_, M> {
         match member.host.copy.clone() {
             Some((copy, last)) => {
                 let is_remembered = acknowledged.is_some_and(|index| index > last);
-                if is_remembered && self.can_detect_losses() && self.can_spare(id) {
+                if is_remembered && self.can_spare(id) {
                     self.replace_disk(id, copy.fork(), Loss::Older);
                 }
             }
@@ -137,11 +136,6 @@ impl<M: StateMachine> World<'_, M> {
             }
             None => {}
         }
-    }
-
-    /// Whether all members tell each other what they remember. Those of preview 1 do not.
-    pub(super) fn can_detect_losses(&self) -> bool {
-        !self.faults.contains(&Fault::Levels)
     }
 
     fn replace_disk(&mut self, id: u64, disk: SimDisk, loss: Loss) {
@@ -177,7 +171,7 @@ impl<M: StateMachine> World<'_, M> {
         }
 
         let Some(member) = self.cluster.members.get_mut(&id) else { return };
-        if member.node.as_ref().is_none_or(|node| !node.core.is_driven()) {
+        if member.node.as_ref().is_none_or(|node| !node.core.is_participating()) {
             return;
         }
         if remembers {

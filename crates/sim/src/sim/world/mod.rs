@@ -128,13 +128,9 @@ impl<'a, M: StateMachine> World<'a, M> {
         let config = draw_config(case.seed, &faults);
 
         let machine_level = (setup.machine)().max_level();
-        let are_mixed = faults.contains(&Fault::Levels);
-        let mut upgrades = Upgrades::new(seed.named("upgrades"), machine_level, are_mixed);
+        let upgrades = Upgrades::new(seed.named("upgrades"), machine_level);
         let has_crashes = faults.contains(&Fault::Crash);
         let features = Features::new(seed.named("features"), setup.has_all_features, has_crashes);
-        if features.are_on {
-            upgrades.name_all_levels();
-        }
 
         let subscribers = setup.subscribers.as_ref().map(|make| make(case.seed));
         let services = setup.services.as_ref().map(|make| make(case.seed));
@@ -177,11 +173,11 @@ impl<'a, M: StateMachine> World<'a, M> {
     }
 
     /// The founders start, and everything else begins.
-    fn found(&mut self) -> Result<(), String> {
+    fn bootstrap(&mut self) -> Result<(), String> {
         self.choose_undiallable(self.highest_id);
         let cluster = founders(CLUSTER, 1..=self.highest_id).map_err(|error| error.to_string())?;
-        let cluster = cluster.founded_at(self.founding_levels());
-        self.cluster.found(&cluster);
+        let cluster = cluster.bootstrapped_at(self.bootstrap_levels());
+        self.cluster.bootstrap(&cluster);
 
         for id in 1..=self.highest_id {
             self.add_member(id, Boot::New { id, cluster: cluster.clone() });
@@ -320,6 +316,10 @@ mod tests {
             self.0 = io::read_to_string(from)?.parse()?;
             Ok(())
         }
+
+        fn applied_index(&self) -> u64 {
+            0
+        }
     }
 
     impl SnapshotView for Count {
@@ -369,7 +369,7 @@ mod tests {
         let case = "--seed 1 --members 3 --faults partition,snapshots";
         let start = || {
             let mut world = World::new(&setup, case.parse().expect("a case"), 0);
-            world.found().expect("the founders agree");
+            world.bootstrap().expect("the founders agree");
             world
         };
         let mut world = start();
@@ -394,18 +394,21 @@ mod tests {
         let setup = setup();
         let case = "--seed 1 --members 3 --faults slow-disk".parse().expect("a case");
         let mut world = World::new(&setup, case, 0);
-        world.found().expect("the founders agree");
+        world.bootstrap().expect("the founders agree");
+
         let mut last_commits = 0;
         while last_commits == 0 {
             let leader = world.leader();
             let next = world.queue.peek().map(|(_, what)| what);
             let syncs = matches!(next, Some(SimEvent::Sync((id, _))) if Some(*id) == leader);
+
             if let Some(member) =
                 leader.filter(|_| syncs).and_then(|id| world.cluster.members.get_mut(&id))
             {
                 member.host.disk_fails = true;
                 member.host.disk.fail_nth(Op::Write, 1, DiskFault::Io);
             }
+
             let before = world.cluster.witness.committed();
             advance(&mut world, "a leader's disk failed after a commit");
             let has_ended = leader.is_some_and(|id| world.pid_of(id).is_none());

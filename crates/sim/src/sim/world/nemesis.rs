@@ -39,7 +39,7 @@ impl<M: StateMachine> World<'_, M> {
             Fault::RottenDisk => self.rot_disk(id, random),
             Fault::LostDisk => self.lose_disk(id),
             Fault::OlderDisk => self.copy_disk(id),
-            Fault::Rescue if random.one_in(4) && self.can_detect_losses() => {
+            Fault::Rescue if random.one_in(4) => {
                 self.lose_majority(random);
             }
             Fault::Rescue => {}

@@ -57,7 +57,7 @@ fn run_with_readers(case: &str, overlaps: &mut Overlaps) {
     fastrand::seed(world.case.seed);
     overlaps.last.clear();
     let result = with_seeded_ids(|| {
-        world.found()?;
+        world.bootstrap()?;
         for time in (0..TIME).step_by(READ_INTERVAL) {
             while world.step(time)? {
                 overlaps.observe(&world);

@@ -22,7 +22,7 @@ use crate::sim::workload::history::CheckedHistory;
 use crate::sim::{Map, MapClients};
 
 /// Simulated milliseconds within which a script must reach each of its situations.
-const PATIENCE: u64 = 60_000;
+const WAIT_TIMEOUT: u64 = 60_000;
 
 /// Runs `script` on founders that are about to start.
 fn play(options: &str, script: impl FnOnce(&mut World<'_, Map>)) {
@@ -30,7 +30,7 @@ fn play(options: &str, script: impl FnOnce(&mut World<'_, Map>)) {
     let mut world = World::new(&setup, options.parse().expect("a case"), 0);
     fastrand::seed(world.case.seed);
     with_seeded_ids(|| {
-        world.found().expect("the founders agree");
+        world.bootstrap().expect("the founders agree");
         script(&mut world);
     });
 }
@@ -43,7 +43,8 @@ impl World<'_, Map> {
         held: impl Fn(&SimEvent) -> bool,
         is_reached: impl Fn(&mut Self) -> bool,
     ) {
-        let (deadline, mut waiting) = (self.env.trace.now + PATIENCE, Vec::new());
+        let deadline = self.env.trace.now + WAIT_TIMEOUT;
+        let mut waiting = Vec::new();
         while !is_reached(self) {
             if self.queue.peek().is_some_and(|(_, event)| held(event)) {
                 waiting.extend(self.queue.pop());
@@ -86,8 +87,7 @@ impl World<'_, Map> {
             member.host.is_retired = *other != id;
         }
         self.lose_majority(&mut Random::new(0));
-        let rescue =
-            Standalone { tail: UncommittedTail::Keep, keep_cluster_id: false, again: false };
+        let rescue = Standalone::new(UncommittedTail::Keep);
         self.member(id).host.rescue = Some(rescue);
     }
 
@@ -98,7 +98,7 @@ impl World<'_, Map> {
         let changes = vec![Change::AddVoter(new_member(2)), Change::Remove(1)];
         self.propose_change(1, ChangeEntry::joint(changes, ConfChangeTransition::Explicit));
         self.until(|world| {
-            world.leader_node().is_some_and(|node| node.core.births().contains_key(&2))
+            world.leader_node().is_some_and(|node| node.core.directory_ids().contains_key(&2))
         });
         self.wrote.insert(2);
         self.until(|world| world.expected() == [2].into() && world.is_healed() == Ok(true));
@@ -124,7 +124,7 @@ fn a_hello_that_waits_for_a_paused_process_ends_with_that_process() {
         play("--members 3", |world| {
             world.until(|world| world.queue.peek().is_some_and(|(_, event)| is_hello(event)));
             world.pause(1, &mut Random::new(0));
-            assert_eq!(world.step(PATIENCE), Ok(true));
+            assert_eq!(world.step(WAIT_TIMEOUT), Ok(true));
             if restarts {
                 world.member(1).kill();
                 world.start(1);
@@ -197,14 +197,14 @@ fn a_wiped_founder_may_be_refused_by_a_cluster_whose_id_a_rescue_has_changed() {
         world.rescue(1);
         world.until(|world| {
             world.expected().len() == 3
-                && world.cluster.nodes().all(|node| node.core.births().len() >= 3)
+                && world.cluster.nodes().all(|node| node.core.directory_ids().len() >= 3)
         });
         assert_ne!(world.leader_node().expect("a leader").core.cluster().id(), CLUSTER);
         world.until(|world| {
             world.lose_disk(1);
             world.has_lost(1)
         });
-        assert!(world.answers_for(1).iter().any(|cluster| cluster.birth(1).is_some()));
+        assert!(world.answers_for(1).iter().any(|cluster| cluster.directory_id(1).is_some()));
         world.until(|world| world.member(1).host.is_refused);
         assert_eq!(heal_and_check(world), Ok(()));
     });

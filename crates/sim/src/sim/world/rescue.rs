@@ -41,7 +41,7 @@ impl<M: StateMachine> World<'_, M> {
         let tail = if random.coin() { UncommittedTail::Keep } else { UncommittedTail::Discard };
         if let Some(member) = self.cluster.members.get_mut(&id) {
             let again = member.host.rescue.is_some();
-            member.host.rescue = Some(Standalone { tail, keep_cluster_id, again });
+            member.host.rescue = Some(Standalone { tail, keep_cluster_id, again, applied: None });
         }
 
         self.outcome.rescues += 1;
@@ -56,7 +56,7 @@ impl<M: StateMachine> World<'_, M> {
             .cluster
             .members
             .iter()
-            .filter(|(_, member)| member.is_sound() && member.model.durable.last_index() > 0)
+            .filter(|(_, member)| member.is_healthy() && member.model.durable.last_index() > 0)
             .map(|(id, _)| *id)
             .collect();
         let survivors = random.within(1..(voters / 2).max(1) + 1) as usize;
@@ -89,10 +89,7 @@ impl<M: StateMachine> World<'_, M> {
         rescue: Standalone,
         applied: Option<u64>,
     ) -> Result<Boot, StartRefusal> {
-        let how = match applied {
-            Some(applied) => Boot::StandaloneWithData { rescue, applied },
-            None => Boot::Standalone(rescue),
-        };
+        let how = Boot::Standalone(Standalone { applied, ..rescue });
         let mut store = wal_options(id, self.cluster.members[&id].host.disk.fork()).open()?;
         let held = store.state()?;
 

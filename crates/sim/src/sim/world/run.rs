@@ -22,7 +22,7 @@ pub(crate) fn run<M: StateMachine>(
     let case = case.resolved();
     let mut world = World::new(setup, case, lines);
 
-    // Births of data directories and the like come from the thread's generator. No step of a run depends on their
+    // The ids of data directories and the like come from the thread's generator. No step of a run depends on their
     // values.
     let before = fastrand::get_seed();
     fastrand::seed(world.case.seed);
@@ -50,7 +50,7 @@ pub(crate) fn run<M: StateMachine>(
 
 fn run_to_end<M: StateMachine>(world: &mut World<'_, M>) -> Result<(), String> {
     let end = world.case.time.unwrap_or_default().as_millis() as u64;
-    world.found()?;
+    world.bootstrap()?;
     while world.step(end)? {}
     world.env.trace.now = end;
     heal_and_check(world)

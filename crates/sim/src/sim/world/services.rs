@@ -48,7 +48,7 @@ impl<M: StateMachine> World<'_, M> {
         term: Option<u64>,
     ) {
         let response = term.map_or(Response::NotLeader, Response::Leads);
-        self.serve(pid, |services, on, at| services.hear(on, at, number, response));
+        self.serve(pid, |services, on, at| services.handle_response(on, at, number, response));
     }
 
     /// Tells the service on a member what came of a command.
@@ -58,7 +58,7 @@ impl<M: StateMachine> World<'_, M> {
             Reply::Refused => Response::Refused,
             Reply::Changed | Reply::Unknown => Response::Unknown,
         };
-        self.serve(pid, |services, on, at| services.hear(on, at, number, response));
+        self.serve(pid, |services, on, at| services.handle_response(on, at, number, response));
     }
 
     fn serve<T>(

@@ -35,16 +35,16 @@ pub(super) fn wal_options(id: u64, disk: SimDisk) -> WalOptions {
 /// must prevent the start if the member has run before.
 fn first_boot(how: &Boot, loss: Option<Loss>, answers: &[Cluster]) -> Result<Boot, StartRefusal> {
     match (how, loss) {
-        // The directory exists and has no readable log. No operator would found or join a cluster with it.
+        // The directory exists and has no readable log. No operator would bootstrap or join a cluster with it.
         (_, Some(Loss::Rot)) => Ok(Boot::Restart),
         (Boot::New { id, cluster }, Some(_)) => {
-            let is_known = answers.iter().any(|known| known.birth(*id).is_some());
+            let is_known = answers.iter().any(|known| known.directory_id(*id).is_some());
             let answers: Vec<_> = answers.iter().cloned().map(Answer::Member).collect();
-            bootstrap::Admission::found(*id, cluster).decide(&answers)?;
+            bootstrap::Admission::bootstrap(*id, cluster).decide(&answers)?;
             Err(if is_known { StartRefusal::Overlooked } else { StartRefusal::Forgotten })
         }
         (Boot::Join { id, .. }, Some(_)) => {
-            let known = answers.iter().find(|cluster| cluster.birth(*id).is_some());
+            let known = answers.iter().find(|cluster| cluster.directory_id(*id).is_some());
             let cluster = known.ok_or(StartRefusal::Forgotten)?.clone();
             Ok(Boot::Join { id: *id, cluster })
         }
@@ -149,7 +149,7 @@ impl<M: StateMachine> World<'_, M> {
             store,
             snapshots,
             machine,
-            process: SimProcess::new(Admission::new(&recovered, program.is_first_release())),
+            process: SimProcess::new(Admission::new(&recovered)),
             config,
             reads: program.reads,
             cache_bytes: CACHE_BYTES,
@@ -172,8 +172,10 @@ impl<M: StateMachine> World<'_, M> {
         let is_behind =
             matches!(refusal, StartRefusal::Start(StartError::StateMachineBehind { .. }));
         let lacks_room = host.disk_is_full && refusal.is_disk_full();
+        // The node refuses a program that is too old only after the boot has written the rescue.
+        let ends_after_rescue = is_too_old && host.rescue.is_some();
 
-        if host.disk.is_off() || lacks_room {
+        if host.disk.is_off() || lacks_room || ends_after_rescue {
             model.is_half_booted = true;
         } else if loss.is_some_and(|loss| refusal.is_right_after(loss)) {
             host.is_refused = true;

@@ -44,7 +44,7 @@ impl<M: StateMachine> World<'_, M> {
         });
 
         if let Some(to) = raised {
-            self.count_rise(id, to);
+            self.count_upgrade(id, to);
         }
         if let Some(Err(error)) = polled {
             self.fail(id, &error);

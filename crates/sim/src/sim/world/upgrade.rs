@@ -1,6 +1,6 @@
 //! Operators who install other versions of the program, one member after the other, and take them back.
 //!
-//! An earlier version is simulated by lower levels, and by leaving fields out of its hello.
+//! An earlier version is simulated by lower levels.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use oarlock_core::driver::handshake;
 use oarlock_core::util::random::Random;
 use oarlock_membership::Levels;
 use oarlock_transport::PeerInfo;
-use oarlock_wire::levels::Readable;
+use oarlock_wire::Hello;
 
 use super::World;
 use super::event::SimEvent;
@@ -31,8 +31,6 @@ pub(super) struct Upgrades {
     installed: BTreeMap<u64, Program>,
     /// Members that the operator is about to upgrade, because the others refuse them or they cannot start.
     outdated: BTreeSet<u64>,
-    /// How the newest version is configured.
-    cap: Option<Levels>,
 }
 
 impl Program {
@@ -40,37 +38,19 @@ impl Program {
     pub(super) const fn newest(machine_level: u32) -> Self {
         Self { reads: handshake::supported_levels(machine_level), cap: None }
     }
-
-    /// Preview 1 knows neither levels, nor what peers remember of each other.
-    pub(super) fn is_first_release(self) -> bool {
-        self.reads == Levels::ZERO
-    }
 }
 
 impl Upgrades {
     /// `machine_level` is the highest that the user's state machine reads.
-    pub(super) fn new(random: Random, machine_level: u32, are_mixed: bool) -> Self {
+    pub(super) fn new(random: Random, machine_level: u32) -> Self {
         let leveled = (0..=machine_level).map(handshake::supported_levels);
         let versions = std::iter::once(Levels::ZERO).chain(leveled).collect();
-        // Without a cap the library's level rises for the sake of the machine's only.
-        let cap = are_mixed.then_some(Levels::ALL);
-        Self { random, versions, installed: BTreeMap::new(), outdated: BTreeSet::new(), cap }
-    }
-
-    /// There are no reverse connections with preview 1.
-    pub(super) fn without_first_release(&mut self) {
-        self.versions.remove(0);
-    }
-
-    /// Has members name the library's level even if their state machine has no levels. Without that, a cluster that
-    /// begins above level 0 refuses new members.
-    pub(super) const fn name_all_levels(&mut self) {
-        self.cap = Some(Levels::ALL);
+        Self { random, versions, installed: BTreeMap::new(), outdated: BTreeSet::new() }
     }
 
     fn newest(&self) -> Program {
         let machine_level = self.versions.last().map_or(0, |levels| levels.machine);
-        Program { cap: self.cap, ..Program::newest(machine_level) }
+        Program::newest(machine_level)
     }
 
     /// The program of a member.
@@ -84,7 +64,7 @@ impl Upgrades {
         if random.one_in(4) {
             return Program { cap: Some(levels), ..self.newest() };
         }
-        Program { reads: levels, cap: Some(Levels::ALL) }
+        Program { reads: levels, cap: None }
     }
 }
 
@@ -97,7 +77,7 @@ impl<M: StateMachine> World<'_, M> {
         let upgrades = &mut self.upgrades;
         let mut random = upgrades.random.branch(id);
         let program = if upgrades.random.named("oldest").coin() {
-            Program { reads: upgrades.versions[0], cap: Some(Levels::ALL) }
+            Program { reads: upgrades.versions[0], cap: None }
         } else {
             upgrades.draw(&mut random)
         };
@@ -145,8 +125,9 @@ impl<M: StateMachine> World<'_, M> {
 
     /// Whether a peer announces lower levels than the log of `id` needs. If so, the operator is told.
     pub(super) fn is_outdated(&mut self, id: u64, peer: &PeerInfo) -> bool {
-        let needed = self.cluster.node(id).map_or(Levels::ZERO, |node| node.core.rises().in_log());
-        let reads = Readable::of(peer.hello.clone()).unwrap_or(Levels::ALL);
+        let needed =
+            self.cluster.node(id).map_or(Levels::ZERO, |node| node.core.level_upgrades().in_log());
+        let reads = Hello::decode(peer.hello.clone()).map_or(Levels::ALL, |hello| hello.levels());
         let is_outdated = !reads.covers(needed);
         if is_outdated {
             self.report_outdated(peer.id);

@@ -6,7 +6,7 @@ use std::iter::successors;
 
 use oarlock_admission::setup::DataFault;
 use oarlock_core::bootstrap::{
-    Place, RunningMember, Unwelcome, Verdict, check_welcome, record_verdict,
+    DirectoryVerdict, MemberIdentity, RunningMember, Unwelcome, check_membership, record_verdict,
 };
 use oarlock_membership::{Cluster, Member};
 
@@ -62,7 +62,10 @@ impl World {
             if is_listed_here {
                 return Ok(());
             }
-            check_welcome(Place::new(node.core.cluster().id(), node.id, &[url(at)]), &answers)
+            check_membership(
+                MemberIdentity::new(node.core.cluster().id(), node.id, &[url(at)]),
+                &answers,
+            )
         });
 
         let (own, is_settled) =
@@ -84,7 +87,7 @@ impl World {
             rescuers.iter().any(|peer| self.proves_rescue(self.homes[&peer.id], own.history));
 
         match checked {
-            Err(Unwelcome::Verdict { verdict, .. }) => {
+            Err(Unwelcome::DirectoryVerdict { verdict, .. }) => {
                 assert!(
                     !rescuers.is_empty(),
                     "machine {at} is ended by a member that was not rescued from its history (M14)"
@@ -139,7 +142,7 @@ impl World {
         if let Some(node) = self.node(at).filter(|node| node.is_in_quarantine())
             && node.process.handler.rules.repairs
             && let Some(quarantine) = node.core.status().quarantined
-            && matches!(quarantine.verdict, Some(Verdict::LostEntries { .. }))
+            && matches!(quarantine.verdict, Some(DirectoryVerdict::LostEntries { .. }))
         {
             self.act(at, |_, _| Ok(()));
             self.note(at, "has lost entries");
@@ -147,7 +150,7 @@ impl World {
         }
     }
 
-    /// Ends a member on the word of its peers, which must not cost a sound cluster a member.
+    /// Ends a member on the word of its peers, which must not cost a healthy cluster a member.
     pub(super) fn end(&mut self, at: usize, reason: &dyn Display) {
         let (Some(node), Some(own)) = (self.node(at), self.machines[at].directory) else { return };
         let history = self.history(at);
@@ -158,7 +161,7 @@ impl World {
         });
         let is_rejected = history.was_removed(own.id) || self.homes[&own.id] != at;
 
-        // Until a repeated founding has its history id, a survivor can still refuse its founders (M13).
+        // Until a repeated bootstrap has its history id, a survivor can still refuse its founders (M13).
         let objects = |to| {
             self.label(to) != self.label(at)
                 && self.answering(at, to).is_some()
@@ -191,7 +194,9 @@ impl World {
         let node = self.node(at).filter(|it| !is_replaying(it) && it.core.is_sole_voter())?;
         let known = self.answering(at, dialler)?.reported_members();
         let reason = running_member(node).check_outgrown(&known, &node.core.vitals()).err()?;
-        let Unwelcome::Verdict { verdict, .. } = reason else { panic!("no verdict: {reason}") };
+        let Unwelcome::DirectoryVerdict { verdict, .. } = reason else {
+            panic!("no verdict: {reason}")
+        };
         assert!(
             self.label(at) == self.label(dialler) && self.history(at).reverted.contains(&node.id),
             "machine {at} is no old copy (M14)"

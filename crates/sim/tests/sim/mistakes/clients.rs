@@ -80,7 +80,7 @@ impl World {
 
     /// The machine of the leader that a machine follows.
     pub(super) fn leader_of(&self, at: usize) -> Option<usize> {
-        let id = self.node(at).filter(|node| node.core.is_driven())?.core.vitals().leader;
+        let id = self.node(at).filter(|node| node.core.is_participating())?.core.vitals().leader;
         self.machine_of(Directory { history: self.label(at)?, id })
     }
 
@@ -94,7 +94,7 @@ impl World {
         let known = voters(own);
         let counts = |&id: &u64| {
             let home = self.homes[&id];
-            let is_fit = |node: &Node| node.core.is_driven() && voters(node) == known;
+            let is_fit = |node: &Node| node.core.is_participating() && voters(node) == known;
             let conflicts = |node: &Node| {
                 let logs = own.core.log_summary().zip(node.core.log_summary());
                 logs.is_some_and(|(ours, theirs)| ours.conflicts_with(theirs))
@@ -107,7 +107,7 @@ impl World {
                         && !self.node(home).is_some_and(conflicts))
         };
         (known.contains(&own.id) && counts(&own.id)
-            || own.core.is_driven() && own.core.cluster().awaits_promotion(own.id))
+            || own.core.is_participating() && own.core.cluster().awaits_promotion(own.id))
             && 2 * known.iter().filter(|id| counts(id)).count() > known.len()
     }
 
@@ -122,9 +122,9 @@ impl World {
                 && self.dials(other, at)
                 && self.node(other).is_some_and(has_more)
         };
-        self.node(at)
-            .is_some_and(|node| node.leads() && node.core.is_driven() && node.core.is_sole_voter())
-            && self.history(at).has_gone_back
+        self.node(at).is_some_and(|node| {
+            node.leads() && node.core.is_participating() && node.core.is_sole_voter()
+        }) && self.history(at).has_gone_back
             && (0..MACHINES).any(is_rival)
     }
 

@@ -17,7 +17,7 @@ impl World {
         self.install_program(self.kind, true);
         let count = if self.random.coin() { 3 } else { 5 };
         let levels = Levels::new(self.random.below(2) as u32, 0);
-        let plan = self.add_plan((0..count).collect(), "token", levels, Origin::Founded);
+        let plan = self.add_plan((0..count).collect(), "token", levels, Origin::Bootstrapped);
         for at in 0..MACHINES {
             self.switch_off(at);
         }
@@ -41,7 +41,10 @@ impl World {
         self.wait(rounds, |_| false);
 
         for at in 0..self.random.within(1..count as u64 / 2 + 1) as usize {
-            if self.node(at).is_some_and(|it| it.core.rises().in_log().library < MEMBER_REQUESTS) {
+            if self
+                .node(at)
+                .is_some_and(|it| it.core.level_upgrades().in_log().library < MEMBER_REQUESTS)
+            {
                 self.note(at, BEFORE_UPGRADE);
             }
             self.mount(at, None);

@@ -100,7 +100,7 @@ impl World {
     fn awaits_founder(&self, other: usize, at: usize) -> bool {
         let Some((node, plan)) = self.answering(at, other).zip(self.plan(at)) else { return false };
         let (history, id) = (self.history(other), plan.id_at(at));
-        history.is_founded_by(&plan.founders)
+        history.is_bootstrapped_by(&plan.founders)
             && history.was_removed(id)
             && !history.has_directory(id)
             && !node.core.cluster().is_removed(id)

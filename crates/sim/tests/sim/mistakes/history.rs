@@ -3,14 +3,14 @@
 use oarlock_logstore::LogReader;
 use oarlock_membership::Cluster;
 use oarlock_sim::harness;
-use oarlock_wire::history::{begun_by, birth_in};
+use oarlock_wire::history::{begun_by, directory_id_in};
 use raft::eraftpb::{Entry, EntryType};
 
 use super::process::{Outputs, Process};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    Founded,
+    Bootstrapped,
     Restored,
     Rescued,
 }
@@ -85,7 +85,7 @@ impl History {
         self.cluster.witness.configuration().into_iter().flat_map(|it| it.ids()).collect()
     }
 
-    pub(super) fn is_founded_by(&self, founders: &Cluster) -> bool {
+    pub(super) fn is_bootstrapped_by(&self, founders: &Cluster) -> bool {
         self.origin != Origin::Rescued && self.founders.id() == founders.id()
     }
 
@@ -109,17 +109,18 @@ impl History {
 
     /// Whether the directory of `holder` shows that the member `id` has run.
     pub(super) fn knows(&self, holder: u64, id: u64) -> bool {
-        let publishes = |entry: &&Entry| birth_in(entry).is_some_and(|(member, _)| member == id);
+        let publishes =
+            |entry: &&Entry| directory_id_in(entry).is_some_and(|(member, _)| member == id);
         self.holds(holder, self.cluster.witness.ledger().iter().find(publishes))
     }
 
     /// Whether the directory of `holder` has the history id, and data that proves its commit.
     pub(super) fn has_id(&self, holder: u64) -> bool {
         let ledger = self.cluster.witness.ledger();
-        let rise = ledger.iter().rposition(|entry| begun_by(entry).is_some());
+        let upgrade = ledger.iter().rposition(|entry| begun_by(entry).is_some());
         self.holds(
             holder,
-            rise.and_then(|at| ledger[at + 1..].iter().find(|it| !it.data.is_empty())),
+            upgrade.and_then(|at| ledger[at + 1..].iter().find(|it| !it.data.is_empty())),
         )
     }
 
@@ -144,10 +145,10 @@ impl History {
         witness.latest_led() > 0 && witness.ledger().iter().all(|entry| begun_by(entry).is_none())
     }
 
-    /// Whether one member has founded this history empty, and was alone up to `index`.
+    /// Whether one member has bootstrapped this history empty, and was alone up to `index`.
     pub(super) fn is_sole_founder(&self, index: u64) -> bool {
         let mut later = self.cluster.witness.ledger().iter().take(index as usize).skip(1);
-        self.origin == Origin::Founded
+        self.origin == Origin::Bootstrapped
             && self.founders.members().len() == 1
             && later.all(|entry| entry.get_entry_type() == EntryType::EntryNormal)
     }

@@ -135,7 +135,7 @@ impl World {
 
         // The log keeps the directory id of a removed member, but not its URL.
         let removed = volume.removed_members().unwrap_or_default();
-        own.known_births().keys().all(|id| removed.contains(id) || self.homes[id] != other)
+        own.known_directory_ids().keys().all(|id| removed.contains(id) || self.homes[id] != other)
             && !self.contacts(at).contains(&other)
             && !self.fellows(at).into_iter().any(reveals)
     }

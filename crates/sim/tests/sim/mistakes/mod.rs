@@ -1,6 +1,6 @@
 //! An operator who makes mistakes, among machines that run the shipped start, hello checks and cores.
 //!
-//! Each founding, restore and rescue begins a history with a witness of its own. A data directory belongs to the
+//! Each bootstrap, restore and rescue begins a history with a witness of its own. A data directory belongs to the
 //! history for which the operator made it, whatever ids the product gives it.
 #![expect(clippy::print_stdout, reason = "counts and traces are for whoever started it")]
 
@@ -178,6 +178,7 @@ fn every_short_sequence_of_mistakes_ends_in_a_healthy_cluster() {
         Tally::of(0, &name, |world| sequence.run(world))
     };
     let numbered = |depth| search::sequences(depth).enumerate();
+
     let mut tally = Tally::default();
     if let Some((depth, chosen)) = number("OARLOCK_DEPTH").zip(number("OARLOCK_SEQUENCE")) {
         tally = run(depth as u32, numbered(depth as u32).nth(chosen as usize).expect("a sequence"));

@@ -94,7 +94,7 @@ impl World {
         let dialler = &self.node(from)?.process.admission.identity;
         if listens {
             let Node { process, core, gate, .. } = self.node(from)?;
-            let hello = process.admission.introduce(core, gate, peer).expect("a hello");
+            let hello = process.admission.introduce(core, gate, peer);
             self.machines[to].sockets.dial(&hello, peer);
         }
 
@@ -128,19 +128,15 @@ impl World {
     /// The member on machine `to` judges the hello of that on `from`.
     fn greet(&mut self, from: usize, to: usize) -> Option<Result<(), Refusal>> {
         let (sender, receiver) = (self.node(from)?, self.node(to)?);
-        let hello = sender
-            .process
-            .admission
-            .introduce(&sender.core, &sender.gate, receiver.id)
-            .expect("a hello");
+        let hello = sender.process.admission.introduce(&sender.core, &sender.gate, receiver.id);
 
-        let is_outdated = !sender.gate.own().covers(receiver.core.rises().in_log());
+        let is_outdated = !sender.gate.own().covers(receiver.core.level_upgrades().in_log());
         let is_removed = self.history(to).was_removed(sender.id);
         // An id that is published behind its member's removal has no effect, even if a rescue undoes the removal.
         let mut line = successors(self.label(to), |it| self.histories[*it].rescued_from);
         assert!(
             line.any(|it| self.histories[it].cluster.witness.was_removed(sender.id))
-                || receiver.core.known_births().contains_key(&sender.id)
+                || receiver.core.known_directory_ids().contains_key(&sender.id)
                 || !self.history(to).knows(receiver.id, sender.id),
             "machine {to} does not check the directory id that its disk has for {from} (M1)"
         );
@@ -151,8 +147,7 @@ impl World {
         }
 
         let Node { process, core, gate, .. } = self.node_mut(to)?;
-        let verdict =
-            process.admission.admit(core, gate, &hello, process.links.contains_key(&hello.id));
+        let verdict = process.admission.admit(core, gate, &hello);
         process.greeted.insert(from);
         process.peers.extend(verdict.is_ok().then_some(hello.id));
 
@@ -197,21 +192,23 @@ impl World {
 
     /// Whether the driver on machine `at` closes its connections with `other`, since its log has come to name another
     /// data directory for that member (M1).
-    fn knows_other_birth(&self, at: usize, other: usize) -> bool {
+    fn knows_other_directory_id(&self, at: usize, other: usize) -> bool {
         self.node(at).zip(self.node(other)).is_some_and(|(node, peer)| {
             node.core.vitals().leader != peer.id
                 && node
                     .core
-                    .known_births()
+                    .known_directory_ids()
                     .get(&peer.id)
-                    .is_some_and(|it| *it != peer.process.admission.birth)
+                    .is_some_and(|it| *it != peer.process.admission.directory_id)
         })
     }
 
     pub(super) fn deliver(&mut self, to: usize) {
         while let Some((from, sent)) = self.machines[to].inbox.pop_front() {
             let is_foreign = self.label(from) != self.label(to);
-            if is_foreign && (self.knows_other_birth(from, to) || self.knows_other_birth(to, from))
+            if is_foreign
+                && (self.knows_other_directory_id(from, to)
+                    || self.knows_other_directory_id(to, from))
             {
                 self.lose(from, &sent);
                 self.disconnect(from, to);

@@ -1,6 +1,6 @@
 //! A member goes back to a copy from any moment of its directory's life, with or without a history id (M19, M22).
 
-use oarlock_core::bootstrap::Verdict;
+use oarlock_core::bootstrap::DirectoryVerdict;
 
 use super::past::Past;
 use super::process::{self, Node};
@@ -110,7 +110,7 @@ impl World {
         let remembers = |node: &Node| {
             node.leads()
                 && node.core.matched_peers().get(&own.id) > Some(&own.last_index)
-                && node.core.known_births().contains_key(&own.id)
+                && node.core.known_directory_ids().contains_key(&own.id)
         };
         self.machines[at].directory == Some(*directory)
             && self.node(leader).is_some_and(remembers)
@@ -133,16 +133,16 @@ impl World {
         } else {
             self.note(at, BEFORE_HISTORY);
         }
-        if self.is_repairing && own.known_births().contains_key(&own.id) {
+        if self.is_repairing && own.known_directory_ids().contains_key(&own.id) {
             self.note(at, KEPT);
         }
     }
 
     /// A repair has set aside the `old` data. Without a history id, too little shows that the others have its writes.
     pub(super) fn check_repair_of_copy(&mut self, at: usize, old: &Volume) {
-        let Some(Verdict::LostEntries { .. }) = old.verdict() else { return };
+        let Some(DirectoryVerdict::LostEntries { .. }) = old.verdict() else { return };
         let Some(own) = old.contents().map(|contents| contents.recovered) else { return };
-        let has_own_id = own.known_births().contains_key(&own.id);
+        let has_own_id = own.known_directory_ids().contains_key(&own.id);
 
         assert!(
             !has_own_id || own.history().history.is_some(),

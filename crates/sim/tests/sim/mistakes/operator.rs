@@ -77,7 +77,8 @@ impl World {
 
     /// Whether a start with an empty directory could pass for a member that has run, because a peer lacks an id.
     pub(super) fn would_go_unnoticed(&self, at: usize, goal: Goal) -> bool {
-        let founds = matches!(goal, Goal::Found | Goal::Restore | Goal::Enter { may_found: true });
+        let bootstraps =
+            matches!(goal, Goal::Found | Goal::Restore | Goal::Enter { may_found: true });
         let objects = |contact: usize| {
             self.answering(at, contact).zip(self.plan(at)).is_some_and(|(node, plan)| {
                 let (known, id) = (node.reported_members(), plan.id_at(at));
@@ -93,25 +94,25 @@ impl World {
             })
         };
         self.label(at).is_none()
-            && (founds && !self.may_found(at) && !self.contacts(at).into_iter().any(objects)
+            && (bootstraps && !self.may_found(at) && !self.contacts(at).into_iter().any(objects)
                 || goal.may_join() && self.contacts(at).into_iter().any(is_unaware))
     }
 
     pub(super) fn may_found(&self, at: usize) -> bool {
         self.plan(at)
-            .is_some_and(|plan| self.history_to_found(plan.id_at(at), &plan.founders).is_some())
+            .is_some_and(|plan| self.history_to_bootstrap(plan.id_at(at), &plan.founders).is_some())
     }
 
     /// The history of a directory that the founder `id` makes now, which may be a new one. `None` if the members of an
     /// earlier history with the same cluster id could not tell it from their own.
-    pub(super) fn history_to_found(&self, id: u64, founders: &Cluster) -> Option<usize> {
+    pub(super) fn history_to_bootstrap(&self, id: u64, founders: &Cluster) -> Option<usize> {
         if self.homes[&id] == LOCALHOST {
             return Some(self.histories.len()); // no member can dial it
         }
         let open = self
             .histories
             .iter()
-            .rposition(|it| it.is_founded_by(founders))
+            .rposition(|it| it.is_bootstrapped_by(founders))
             .filter(|it| self.histories[*it].awaits(id));
         let started = 1 + open.map_or(0, |it| self.histories[it].cluster.members.len());
         // Below library level 5 only directory ids protect. That is enough against a minority, or a sole founder
@@ -125,9 +126,9 @@ impl World {
             .then_some(history)
     }
 
-    /// Corrects [`history_to_found`](Self::history_to_found) when founders from the same call meet. Until a directory
-    /// has an entry of a leader, it is the same in each history that awaits it. Returns whether one of the two has
-    /// changed its history, for which it restarts.
+    /// Corrects [`history_to_bootstrap`](Self::history_to_bootstrap) when founders from the same call meet. Until a
+    /// directory has an entry of a leader, it is the same in each history that awaits it. Returns whether one of the
+    /// two has changed its history, for which it restarts.
     pub(super) fn unite_founders(&mut self, one: usize, other: usize) -> bool {
         let mut pairs = [(one, other), (other, one)];
         pairs.sort_by_key(|(at, _)| self.label(*at));
@@ -135,9 +136,9 @@ impl World {
             let (own, log) = (self.machines[at].directory?, &self.node(at)?.log);
             let (ours, theirs) = (self.history(at), self.history(peer));
             let fits = ours.origin == theirs.origin
-                && theirs.is_founded_by(&ours.founders)
+                && theirs.is_bootstrapped_by(&ours.founders)
                 && theirs.awaits(own.id)
-                && self.node(at)?.core.is_driven()
+                && self.node(at)?.core.is_participating()
                 && log.term(log.last()) == Some(1);
             fits.then_some((at, own, self.label(peer)?))
         });
@@ -151,13 +152,13 @@ impl World {
         true
     }
 
-    /// The histories before `history` that were founded by the same call.
+    /// The histories before `history` that were bootstrapped by the same call.
     pub(super) fn predecessors(
         &self,
         history: usize,
         founders: &Cluster,
     ) -> impl Iterator<Item = &History> {
-        self.histories[..history].iter().filter(|it| it.is_founded_by(founders))
+        self.histories[..history].iter().filter(|it| it.is_bootstrapped_by(founders))
     }
 
     /// Whether the other histories from the same call could tell the new members of this one from their own.
@@ -166,7 +167,7 @@ impl World {
         let is_checked =
             *origin == Origin::Rescued || founders.members().len() > 1 || !invited.is_empty();
         let mut later =
-            self.histories[history + 1..].iter().filter(|it| it.is_founded_by(founders));
+            self.histories[history + 1..].iter().filter(|it| it.is_bootstrapped_by(founders));
         (is_checked || self.predecessors(history, founders).all(History::is_settled))
             && !later.any(History::leads_without_id)
     }
@@ -178,7 +179,7 @@ impl World {
             (usize::from(random.one_in(4)), random.choice(&[1, 1, 1, 2, 3, 3, 3, 5]).unwrap_or(1));
         let token = if random.one_in(4) { "other" } else { "token" };
         let levels = Levels::new(random.choice(&[0, 0, HISTORY - 1, HISTORY]).unwrap_or(0), 0);
-        let origin = if random.one_in(4) { Origin::Restored } else { Origin::Founded };
+        let origin = if random.one_in(4) { Origin::Restored } else { Origin::Bootstrapped };
         self.add_plan((first..first + count).collect(), token, levels, origin)
     }
 
@@ -275,9 +276,10 @@ impl World {
             && self.random.coin();
         let tail =
             if self.random.coin() { UncommittedTail::Keep } else { UncommittedTail::Discard };
-        let (at, options) = (self.homes[&id], Standalone { tail, keep_cluster_id, again: true });
+        let (at, options) =
+            (self.homes[&id], Standalone { tail, keep_cluster_id, again: true, applied: None });
         self.mount(at, Some(source));
-        self.order_rescue(at, Rescue { options, applied: None, asks: false });
+        self.order_rescue(at, Rescue { options, asks: false });
         (self.label(at) != Some(history)).then_some(())
     }
 }

@@ -17,7 +17,7 @@ pub(super) enum Outcome {
 /// The order of `--force-new-cluster`.
 pub(super) fn asking() -> Rescue {
     let options = Standalone { again: true, ..Standalone::new(UncommittedTail::Keep) };
-    Rescue { options, applied: None, asks: true }
+    Rescue { options, asks: true }
 }
 
 /// The same with `--skip-rescue-check`.
@@ -64,7 +64,7 @@ impl World {
     pub(super) fn note_refused_rescue(&mut self, at: usize, order: Rescue, error: &SetupError) {
         if let SetupError::NothingToRescue { .. } = error {
             let own = self.machines[at].volume.contents().map(|contents| contents.recovered);
-            let has_joined = own.is_some_and(|own| own.known_births().contains_key(&own.id));
+            let has_joined = own.is_some_and(|own| own.known_directory_ids().contains_key(&own.id));
             assert!(!has_joined, "machine {at} has data, and is told that it has none (M21)");
             return self.note(at, "has nothing to rescue");
         }

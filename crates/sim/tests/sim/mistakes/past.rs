@@ -23,8 +23,8 @@ pub(super) enum Past {
 }
 
 impl World {
-    /// Founds or restores a cluster on these machines.
-    pub(super) fn found(&mut self, machines: &[usize], token: &'static str, origin: Origin) {
+    /// Bootstraps or restores a cluster on these machines.
+    pub(super) fn bootstrap(&mut self, machines: &[usize], token: &'static str, origin: Origin) {
         let plan = self.add_plan(machines.into(), token, Levels::new(1, 0), origin);
         for &at in machines {
             self.set_up(at, plan);
@@ -66,7 +66,7 @@ impl World {
             Past::Moved => (1..count).chain([SPARE]).collect(),
             _ => all.clone(),
         };
-        self.found(&founders, "token", Origin::Founded);
+        self.bootstrap(&founders, "token", Origin::Bootstrapped);
         self.wait(10, |_| false); // each member publishes the id of its directory
         self.settle();
         self.copy(Age::Old);
@@ -92,7 +92,7 @@ impl World {
                 self.order_rescue(0, orders::asking());
                 self.settle();
             }
-            Past::Restored => self.found(&all, "token", Origin::Restored),
+            Past::Restored => self.bootstrap(&all, "token", Origin::Restored),
             Past::Moved => {
                 let lost = self.machines[SPARE].directory.expect("it has run").id;
                 self.mount(SPARE, None);
@@ -111,9 +111,12 @@ impl World {
 
         // With self-repair, joiners are started like founders, with the present list.
         let call = match self.is_repairing {
-            true => {
-                Call::Found(self.add_plan(all.clone(), "token", Levels::new(1, 0), Origin::Founded))
-            }
+            true => Call::Found(self.add_plan(
+                all.clone(),
+                "token",
+                Levels::new(1, 0),
+                Origin::Bootstrapped,
+            )),
             false => Call::Join(all.clone()),
         };
         for machine in &mut self.machines[..count] {

@@ -39,7 +39,7 @@ impl World {
     }
 
     pub(super) fn start_with_defaults(&mut self, at: usize) {
-        let plan = self.default_plan(at, Origin::Founded);
+        let plan = self.default_plan(at, Origin::Bootstrapped);
         self.partition(&[at]); // it listens on the loopback only
         self.run_once(at, plan);
         self.partition(&[]);
@@ -47,7 +47,7 @@ impl World {
 
     pub(super) fn mistype_token(&mut self, at: usize, members: usize) {
         let plan =
-            self.add_plan((0..members).collect(), "tokne", Levels::new(1, 0), Origin::Founded);
+            self.add_plan((0..members).collect(), "tokne", Levels::new(1, 0), Origin::Bootstrapped);
         self.run_once(at, plan);
     }
 

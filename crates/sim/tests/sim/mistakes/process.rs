@@ -60,7 +60,7 @@ pub(super) struct Outputs {
 impl Process {
     pub(super) fn new(recovered: &Recovered, handler: JoinHandler) -> Self {
         Self {
-            admission: Admission::new(recovered, false),
+            admission: Admission::new(recovered),
             booted: RunningMember::booted(recovered),
             boot_commit: recovered.hard_state.commit,
             contacts: recovered.contacts.clone(),
@@ -157,7 +157,8 @@ pub(super) fn tick(node: &mut Node, cx: &mut Context<'_>) -> Result<(), Error> {
     if process.publishes_in == 0
         && core.vitals().leader != 0
         && let Some(own) = core.cluster().member(*id)
-        && let Some(update) = Attributes::unpublished(None, own, process.admission.birth, core)
+        && let Some(update) =
+            Attributes::unpublished(None, own, process.admission.directory_id, core)
     {
         process.publishes_in = PUBLISH_INTERVAL;
         node.propose([Proposal::Attributes(update)]);
@@ -166,7 +167,7 @@ pub(super) fn tick(node: &mut Node, cx: &mut Context<'_>) -> Result<(), Error> {
         let id = node.next_id();
         node.core.propose_awaited_promotion(|| id);
     }
-    node.send_last_words(cx);
+    node.send_final_heartbeats(cx);
     let links = take(&mut node.process.links);
     if !cx.env.delays_upgrade {
         node.raise_levels(|peer| links.contains_key(&peer));

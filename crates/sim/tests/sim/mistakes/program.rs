@@ -5,7 +5,7 @@ use std::time::Duration;
 use oarlock_admission::setup::{
     self, Disk, Goal, Intent, MemberList, Recheck, RescueGuard, SetupError, supported_levels,
 };
-use oarlock_core::bootstrap::{Admission, found_from_backup};
+use oarlock_core::bootstrap::{Admission, bootstrap_from_backup};
 use oarlock_core::{SnapshotView, StateMachine};
 use oarlock_logstore::{LogStore, SnapshotId};
 use oarlock_membership::{Cluster, Levels};
@@ -34,13 +34,13 @@ pub(super) enum Kind {
 pub(super) enum Call {
     /// Lists no peers, and does not run without a directory.
     Restart,
-    /// Founds by the plan with this number.
+    /// Bootstraps by the plan with this number.
     Found(usize),
     /// Joins through these machines.
     Join(Vec<usize>),
 }
 
-/// The arguments of a founding or a restore.
+/// The arguments of a bootstrap or a restore.
 pub(super) struct Plan {
     pub(super) machines: Vec<usize>,
     pub(super) origin: Origin,
@@ -107,7 +107,7 @@ impl World {
     ) -> usize {
         let listed: Vec<_> = machines.iter().map(|at| (url(*at), [url(*at)])).collect();
         let listed =
-            Cluster::from_initial(token, &listed).expect("valid founders").founded_at(levels);
+            Cluster::from_initial(token, &listed).expect("valid founders").bootstrapped_at(levels);
         let mut founders = listed.clone();
         self.homes.extend(founders.members().map(|it| (it.id, machine_at(&it.name))));
         if origin == Origin::Restored {
@@ -128,7 +128,8 @@ impl World {
             self.run_restore_tool(at, plan);
             let is_same = |other: &Plan| other.founders == self.plans[plan].listed;
             let known = self.plans.iter().position(is_same);
-            plan = known.unwrap_or_else(|| self.add_plan(machines, token, levels, Origin::Founded));
+            plan = known
+                .unwrap_or_else(|| self.add_plan(machines, token, levels, Origin::Bootstrapped));
         } else {
             self.mount(at, None);
         }
@@ -139,12 +140,12 @@ impl World {
     pub(super) fn run_restore_tool(&mut self, at: usize, plan: usize) {
         self.mount(at, None);
         let (id, Plan { founders, listed, .. }) = (self.plans[plan].id_at(at), &self.plans[plan]);
-        if self.history_to_found(id, founders).is_none() {
+        if self.history_to_bootstrap(id, founders).is_none() {
             return self.excuse(at, Limit::UnknownDirectory);
         }
         let mut log = self.machines[at].volume.disk().log.create().expect("an empty disk");
         let snapshots = log.snapshots();
-        found_from_backup(&mut log, &*snapshots, id, listed, &mut backup()).expect("a backup");
+        bootstrap_from_backup(&mut log, &*snapshots, id, listed, &mut backup()).expect("a backup");
         Box::new(log).close().expect("a working disk");
         let history = self.add_founder(at, plan);
         self.add_directory(at, Directory { history, id });
@@ -210,7 +211,7 @@ impl World {
         let reads = if self.machines[at].is_capped { CAP } else { supported_levels(0) };
         let mut intent = Intent::new(self.goal(at), &url(address), &listed, reads);
         if let Some(plan) = self.plan(at) {
-            (intent.token, intent.founding_levels) = (plan.token.into(), plan.levels);
+            (intent.token, intent.bootstrap_levels) = (plan.token.into(), plan.levels);
         }
 
         let skips_delay =
@@ -224,10 +225,7 @@ impl World {
             intent.repairs = self.is_repairing;
             intent.creates_log_first = false;
             intent.rescue_guard = RescueGuard::Ignore;
-            intent.recheck = match self.machines[at].call {
-                Call::Join(_) => Recheck::SoleFounder,
-                _ => Recheck::Never,
-            };
+            intent.recheck = Recheck::AlwaysAlone;
         }
         intent.replaces = intent.repairs;
         intent

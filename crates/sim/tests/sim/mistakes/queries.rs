@@ -271,7 +271,7 @@ impl World {
     fn poll_answer(&mut self, at: usize, mut answering: Answering) {
         let Some(node) = self.node(at) else { return };
         let mut status = node.core.status();
-        status.levels.in_log = node.core.rises().in_log();
+        status.levels.in_log = node.core.level_upgrades().in_log();
         status.levels.reads = node.gate.own();
         let members = node.core.configuration().ids();
         let is_connected = |id| node.process.links.contains_key(&id);

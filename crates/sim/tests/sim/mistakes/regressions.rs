@@ -28,7 +28,7 @@ fn founders(count: usize) -> Cluster {
 }
 
 /// A cluster that has run for a while on the first `count` machines, without self-repair.
-fn founded(count: usize) -> World {
+fn bootstrapped(count: usize) -> World {
     fastrand::seed(0);
     let mut world = World::new(0, false);
     world.config = Config::new();
@@ -36,14 +36,14 @@ fn founded(count: usize) -> World {
     for at in count..MACHINES {
         world.switch_off(at);
     }
-    world.found(&Vec::from_iter(0..count), "token", Origin::Founded);
+    world.bootstrap(&Vec::from_iter(0..count), "token", Origin::Bootstrapped);
     world
 }
 
 #[test]
-fn a_sole_founder_is_recognized_at_any_founding_levels() {
+fn a_sole_founder_is_recognized_at_any_bootstrap_levels() {
     for levels in [Levels::ZERO, Levels::new(1, 1), Levels::new(4, 0), Levels::new(5, 7)] {
-        let (mut disk, cluster) = (MemDisk::default(), founders(1).founded_at(levels));
+        let (mut disk, cluster) = (MemDisk::default(), founders(1).bootstrapped_at(levels));
         let id = cluster.member_by_name("0").expect("listed").id;
         let recovered =
             boot(&mut disk.store, &disk.snapshots, &Boot::New { id, cluster }).expect("a founding");
@@ -53,7 +53,7 @@ fn a_sole_founder_is_recognized_at_any_founding_levels() {
 
 #[test]
 fn without_the_history_id_only_a_member_gets_a_read_index() {
-    let mut world = founded(2);
+    let mut world = bootstrapped(2);
     let leader =
         (0..2).find(|at| world.node(*at).is_some_and(|node| node.leads())).expect("a leader");
     world.act(1 - leader, |node, _| Ok(node.read(u64::MAX, 0)));
@@ -74,7 +74,7 @@ fn without_the_history_id_only_a_member_gets_a_read_index() {
 #[test]
 fn a_wiped_founder_that_its_own_cluster_refuses_is_told_to_be_replaced() {
     with_seeded_ids(|| {
-        let mut world = founded(3);
+        let mut world = bootstrapped(3);
         world.write(1);
         world.mount(0, None);
         world.wait(STEP_ROUNDS, |world| world.machines[0].refusal.is_some());
@@ -90,7 +90,7 @@ fn a_removed_member_that_was_rescued_goes_on_while_a_joiner_replays_the_removal(
     const RESCUED: usize = 2;
     const JOINER: usize = 3;
     with_seeded_ids(|| {
-        let mut world = founded(3);
+        let mut world = bootstrapped(3);
         let directory = world.machines[RESCUED].directory.expect("it has run");
         let lists_removal = |world: &World, at| {
             world.node(at).is_some_and(|node| node.reported_members().is_removed(directory.id))
@@ -206,7 +206,7 @@ fn the_copy_of_a_replaced_member_counts_for_no_majority() {
 #[test]
 fn a_removal_that_cannot_be_committed_prevents_no_rescue() {
     with_seeded_ids(|| {
-        let mut world = founded(4);
+        let mut world = bootstrapped(4);
         let lost = world.machines[3].directory.expect("it has run").id;
         world.mount(2, None);
         world.mount(3, None);
@@ -220,7 +220,7 @@ fn a_removal_that_cannot_be_committed_prevents_no_rescue() {
 #[test]
 fn a_founder_that_has_bootstrapped_again_counts_for_no_majority() {
     with_seeded_ids(|| {
-        let mut world = founded(3);
+        let mut world = bootstrapped(3);
         world.wait(20, |_| false);
         world.switch_off(2);
         world.partition(&[1]);
@@ -253,11 +253,11 @@ fn two_members_that_have_diverged_from_each_other_prevent_no_rescue() {
     play(false, &actions, &["is rescued"]);
 }
 
-/// Only the server gets this far. `NodeSetup::start` asks its listed peers first, and repairs the copy.
+/// The server is refused (M25), whereas `NodeSetup::start` repairs the copy.
 #[test]
 fn such_a_copy_gives_way_after_its_member_was_replaced() {
     let actions = [Hide(0), Revert(0b001, Age::Old), Stop(2), Start(2)];
-    play_as(Kind::Server, Past::Grown, true, &actions, &["ends beside its successor's cluster"]);
+    play_as(Kind::Server, Past::Grown, true, &actions, &["is refused as a sole member"]);
 }
 
 /// In some schedules, machine 1 loses its last commit index, and the others elect a leader in its term again.
@@ -397,7 +397,7 @@ fn a_rescue_names_a_damaged_survivor() {
 #[test]
 fn a_joiner_with_an_empty_log_is_not_rescued_without_the_checks() {
     with_seeded_ids(|| {
-        let mut world = founded(3);
+        let mut world = bootstrapped(3);
         let added = world.invite(0, 3);
         world.change(0, &added, |world| world.listed(0, 3).is_some());
         world.machines[3].call = world.join_call(0);
@@ -434,7 +434,7 @@ fn a_cluster_with_the_same_member_ids_does_not_pass_for_a_rescued_one() {
         world.install_program(Kind::Server, false);
         world.partition(&[0]);
         for (at, listed) in [(0, vec![0, 1, 2]), (1, vec![0, 1])] {
-            let plan = world.add_plan(listed, "token", Levels::new(1, 0), Origin::Founded);
+            let plan = world.add_plan(listed, "token", Levels::new(1, 0), Origin::Bootstrapped);
             world.set_up(at, plan);
         }
         world.wait(40, |_| false);
@@ -463,7 +463,8 @@ fn a_fellow_founder_that_falls_silent_in_its_first_moment_is_no_survivor() {
     for seed in 0..8 {
         let case = |world: &mut World| {
             world.install_program(Kind::Server, false);
-            let plan = world.add_plan(vec![0, 1, 2], "token", Levels::new(1, 0), Origin::Founded);
+            let plan =
+                world.add_plan(vec![0, 1, 2], "token", Levels::new(1, 0), Origin::Bootstrapped);
             world.set_up(0, plan);
             world.set_up(1, plan);
             world.wait(STEP_ROUNDS, |world| {

@@ -34,7 +34,7 @@ impl World {
             let is_in_place = self.machines[at].directory.is_some()
                 && self.machines[at].directory == self.listed(anchor, at);
             let (refusal, is_on) = (self.refusal(at), self.switched_on().contains(&at));
-            if is_in_place && self.is_sound(at) {
+            if is_in_place && self.is_healthy(at) {
                 if refusal.as_ref().map_or(!is_on, |it| !it.obstacles.is_empty()) {
                     held_up.push(at);
                 } else if let Some(refusal) = refusal {
@@ -106,7 +106,7 @@ impl World {
                 self.check_advice(at, &BTreeSet::new(), &refusal);
             }
         }
-        self.found(wanted, "last resort", Origin::Restored);
+        self.bootstrap(wanted, "last resort", Origin::Restored);
         self.note(0, "is healthy after a restore");
     }
 
@@ -273,8 +273,9 @@ impl World {
     /// operator corrects that first.
     fn is_advice(&self, history: usize, at: usize, refusal: &Refusal) -> bool {
         let is_empty = self.label(at).is_none();
-        let is_own_plan =
-            self.plan(at).is_some_and(|it| self.histories[history].is_founded_by(&it.founders));
+        let is_own_plan = self
+            .plan(at)
+            .is_some_and(|it| self.histories[history].is_bootstrapped_by(&it.founders));
         // A founder also waits until no other founder's machine has the directory of an earlier cluster.
         let has_other_data = |other: &usize| self.label(*other).is_some_and(|it| it != history);
         let awaits_wipe = self.plan(at).is_some_and(|it| it.machines.iter().any(has_other_data));
@@ -312,7 +313,7 @@ impl World {
         let own = listed.filter(|it| self.directories.contains(it));
         if remedy == Remedy::PutBack && own.is_some() {
             self.mount(at, own);
-            if self.is_sound(at) {
+            if self.is_healthy(at) {
                 self.machines[at].call = Call::Restart;
                 self.restart(at);
                 return self.note(at, "gets its own disk back");

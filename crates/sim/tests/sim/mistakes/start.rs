@@ -163,7 +163,7 @@ impl World {
             let history = match old.zip(attempt.before.take()) {
                 Some((old, before)) => self.rescued(at, goal, old, before, &new),
                 None if new.recovered.last_index == 0 => Some(self.joined(at, &attempt, &new)),
-                None => Some(self.founded(at, &attempt)),
+                None => Some(self.bootstrapped(at, &attempt)),
             };
             if let Some(history) = history {
                 self.add_directory(at, Directory { history, id: new.recovered.id });
@@ -186,7 +186,7 @@ impl World {
         self.answering(from, to).is_some_and(|node| self.history(to).knows(node.id, id))
     }
 
-    fn founded(&mut self, at: usize, attempt: &Attempt) -> usize {
+    fn bootstrapped(&mut self, at: usize, attempt: &Attempt) -> usize {
         let Call::Found(plan) = self.machines[at].call else {
             panic!("only a founder has entries at first")
         };
@@ -203,7 +203,8 @@ impl World {
     pub(super) fn add_founder(&mut self, at: usize, plan: usize) -> usize {
         let plan = &self.plans[plan];
         let (id, origin, founders) = (plan.id_at(at), plan.origin, plan.founders.clone());
-        let history = self.history_to_found(id, &founders).expect("the operator has allowed it");
+        let history =
+            self.history_to_bootstrap(id, &founders).expect("the operator has allowed it");
         if history == self.histories.len() {
             if self.histories.iter().any(|earlier| earlier.founders.id() == founders.id()) {
                 self.note(at, "begins a second history from the same call");
@@ -212,9 +213,9 @@ impl World {
             let mut new = History::new(origin, founders.clone());
             if origin == Origin::Restored {
                 self.note(at, "is restored");
-                new.cluster.witness.found_from_backup(&founders);
+                new.cluster.witness.bootstrap_from_backup(&founders);
             } else {
-                new.cluster.found(&founders);
+                new.cluster.bootstrap(&founders);
             }
             self.histories.push(new);
         }
@@ -333,6 +334,9 @@ impl World {
             ) => {
                 refusal.obstacles.push(machine_at(url));
             }
+            (SetupError::AloneBesideOther { .. }, _) => {
+                self.note(at, "is refused as a sole member");
+            }
             (SetupError::SurvivorDamaged { .. }, _) => {
                 self.note(at, "is told of a damaged survivor");
             }
@@ -354,12 +358,13 @@ impl World {
 
     /// Checks that something is wrong with a member that is refused.
     fn check_refusal(&mut self, at: usize, error: &SetupError) {
-        let is_objection = matches!(error, SetupError::Unwelcome(_));
+        let is_objection =
+            matches!(error, SetupError::Unwelcome(_) | SetupError::AloneBesideOther { .. });
         if let Some(own) = self.machines[at].directory {
             let is_foreign = |to: &usize| self.label(*to).is_some_and(|it| it != own.history);
             let has_stranger = is_objection && self.contacts(at).iter().any(is_foreign);
             assert!(
-                has_stranger || !self.is_sound(at) || self.history(at).was_removed(own.id),
+                has_stranger || !self.is_healthy(at) || self.history(at).was_removed(own.id),
                 "machine {at} cannot restart in its own history: {error}"
             );
         } else if is_objection && self.plan(at).is_some() {
@@ -386,7 +391,9 @@ impl World {
     fn objector(&self, at: usize, reason: &Unwelcome) -> Option<usize> {
         let admission = match self.machines[at].volume.contents() {
             Some(contents) => Admission::rejoin(&contents.recovered, &[url(at)], &[]),
-            None => self.plan(at).map(|plan| Admission::found(plan.id_at(at), &plan.founders))?,
+            None => {
+                self.plan(at).map(|plan| Admission::bootstrap(plan.id_at(at), &plan.founders))?
+            }
         };
         let objects = |to: &usize| {
             let answer = self.answering(at, *to).map(|it| Answer::Member(it.reported_members()));

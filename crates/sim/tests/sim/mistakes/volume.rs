@@ -5,16 +5,18 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use oarlock_admission::markers;
 use oarlock_admission::setup::{DataDir, Disk, NoState, SET_ASIDE};
-use oarlock_core::bootstrap::{Recovered, Verdict, inspect, stored_verdict};
+use oarlock_core::bootstrap::{DirectoryVerdict, Recovered, inspect, stored_verdict};
 use oarlock_core::driver::replay::replay;
 use oarlock_core::driver::snapshot::open_snapshot;
 use oarlock_logstore::LogStore;
 use oarlock_membership::UncommittedTail;
+use oarlock_wal::Vfs;
 use oarlock_wal::testing::{SimDisk, Unsynced};
-use oarlock_wal::vfs::{Access, File, Lock, Vfs};
+use oarlock_wal::vfs::{Access, File, Lock};
 use oarlock_wire::Payload;
 use parking_lot::Mutex;
 use raft::eraftpb::{Entry, EntryType};
@@ -106,7 +108,7 @@ impl Volume {
         Some(Contents { recovered, entries, words })
     }
 
-    pub(super) fn verdict(&self) -> Option<Verdict> {
+    pub(super) fn verdict(&self) -> Option<DirectoryVerdict> {
         stored_verdict(&self.copy().disk().log.open_read_only().ok()?.state().ok()?)
     }
 
@@ -195,6 +197,10 @@ impl Files {
         Ok(self.dir(dir)?.join(name))
     }
 
+    fn placed(&self, file: Box<dyn File>) -> Box<dyn File> {
+        Box::new(PlacedFile { file, files: self.clone() })
+    }
+
     fn check_writable(&self, path: &Path) -> io::Result<()> {
         if self.is_unwritable && path.parent() == Some(Path::new(ROOT)) {
             return Err(io::ErrorKind::PermissionDenied.into());
@@ -204,6 +210,10 @@ impl Files {
 }
 
 impl Vfs for Files {
+    fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
+        self.disk.absolute(path)
+    }
+
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         if self.dir(dir).is_ok() {
             return Ok(());
@@ -221,11 +231,11 @@ impl Vfs for Files {
 
     fn create_new(&self, path: &Path) -> io::Result<Box<dyn File>> {
         self.check_writable(path)?;
-        self.disk.create_new(&self.file(path)?)
+        Ok(self.placed(self.disk.create_new(&self.file(path)?)?))
     }
 
     fn open(&self, path: &Path, access: Access) -> io::Result<Box<dyn File>> {
-        self.disk.open(&self.file(path)?, access)
+        Ok(self.placed(self.disk.open(&self.file(path)?, access)?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -249,6 +259,17 @@ impl Vfs for Files {
         [to, from].into_iter().filter_map(Path::parent).try_for_each(|dir| self.sync_dir(dir))
     }
 
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        if self.dir(to).is_ok() || self.disk.contents(self.file(to)?).is_some() {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        self.rename(from, to)
+    }
+
+    fn remove_dir(&self, _: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into()) // the table would give its place out twice
+    }
+
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.open(path, Access::Read)?; // a missing file is reported before a missing permission
         self.check_writable(path)?;
@@ -269,5 +290,66 @@ impl Vfs for Files {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         self.disk.lock(&self.file(path)?)
+    }
+
+    fn is_locked(&self, path: &Path) -> io::Result<bool> {
+        self.file(path).map_or(Ok(false), |place| self.disk.is_locked(&place))
+    }
+
+    fn is_simulated(&self) -> bool {
+        true
+    }
+}
+
+/// A file of [`Files`], which has another path on the disk.
+#[derive(Debug)]
+struct PlacedFile {
+    file: Box<dyn File>,
+    files: Files,
+}
+
+impl File for PlacedFile {
+    fn has_name(&self, path: &Path) -> io::Result<bool> {
+        self.files.file(path).map_or(Ok(false), |place| self.file.has_name(&place))
+    }
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.file.write_all_at(bytes, offset)
+    }
+
+    fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_exact_at(buf, offset)
+    }
+
+    fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_uncached_at(buf, offset)
+    }
+
+    fn is_viewed(&mut self) -> bool {
+        self.file.is_viewed()
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.file.set_len(len)
+    }
+
+    fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {
+        self.file.allocate(offset, len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        self.file.sync_all()
+    }
+
+    fn timed_sync(&self) -> io::Result<Duration> {
+        self.file.timed_sync()
     }
 }

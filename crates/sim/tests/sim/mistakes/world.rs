@@ -148,7 +148,7 @@ pub(super) struct World {
     /// The machines that have lately ended by the rules of M9 and M14.
     pub(super) yielded: BTreeSet<usize>,
     /// Whether machines lose power while they raise the library level.
-    cuts_rises: bool,
+    cuts_upgrades: bool,
     pub(super) kind: Kind,
     /// Whether the programs have self-repair.
     pub(super) is_repairing: bool,
@@ -191,7 +191,7 @@ impl World {
             barred: BTreeMap::new(),
             serving: Vec::new(),
             yielded: BTreeSet::new(),
-            cuts_rises: false,
+            cuts_upgrades: false,
             kind,
             is_repairing: seed.is_multiple_of(2),
             homes: BTreeMap::new(),
@@ -213,7 +213,7 @@ impl World {
     pub(super) fn run(&mut self) {
         self.install();
 
-        self.cuts_rises = true;
+        self.cuts_upgrades = true;
         while self.round < ROUNDS {
             self.operate();
             let at = self.any_machine();
@@ -225,7 +225,7 @@ impl World {
             self.run_round();
         }
 
-        self.cuts_rises = false;
+        self.cuts_upgrades = false;
         self.partition(&[]);
         for at in 0..MACHINES {
             self.machines[at].killed_after = None;
@@ -282,8 +282,13 @@ impl World {
         self.poll_answers(at);
         let Some(node) = self.node(at) else { return };
         let (writes, applies) = (node.writes.len() + node.tasks.len() > 0, !node.jobs.is_empty());
-        let rises = node.core.history().history.is_some_and(|it| it.index > node.core.applied());
-        if rises && !process::is_replaying(node) && self.cuts_rises && self.random.one_in(40) {
+        let level_upgrades =
+            node.core.history().history.is_some_and(|it| it.index > node.core.applied());
+        if level_upgrades
+            && !process::is_replaying(node)
+            && self.cuts_upgrades
+            && self.random.one_in(40)
+        {
             self.note(at, "loses power during the rise");
             return self.stop(at);
         }
@@ -393,7 +398,7 @@ impl World {
     }
 
     /// Whether a machine's directory has no damage and no verdict, and no older copy of its history has come back.
-    pub(super) fn is_sound(&self, at: usize) -> bool {
+    pub(super) fn is_healthy(&self, at: usize) -> bool {
         let Machine { directory, volume, .. } = &self.machines[at];
         directory.is_some_and(|own| !self.barred.contains_key(&own))
             && volume.before_damage.is_none()

@@ -133,7 +133,7 @@ impl Services<Machine> for Repeaters {
         Ok(vec![proposal])
     }
 
-    fn hear(
+    fn handle_response(
         &mut self,
         on: &Running<'_, Machine>,
         _: Moment,

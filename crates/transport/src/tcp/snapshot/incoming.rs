@@ -40,7 +40,7 @@ impl IncomingSnapshots {
     /// The transfer that an admitted peer continues on a new connection.
     pub(in crate::tcp) fn resume(&self, from: u64, transfer_id: u64) -> Option<Arc<Transfer>> {
         let newest = self.0.lock().iter().rfind(|newest| newest.from == from).cloned()?;
-        let is_same = newest.start.transfer_id == Some(transfer_id);
+        let is_same = newest.start.transfer_id == transfer_id;
         if !is_same {
             return None;
         }

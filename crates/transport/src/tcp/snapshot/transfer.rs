@@ -108,10 +108,6 @@ impl Transfer {
         result
     }
 
-    pub(in crate::tcp) const fn is_resumable(&self) -> bool {
-        self.start.transfer_id.is_some()
-    }
-
     /// Waits while the content is complete or a chunk is unread. Returns whether to read another frame: `false` if the
     /// transfer has ended, or if `is_current` says that the connection was replaced.
     pub(in crate::tcp) fn wait_for_capacity(&self, is_current: impl Fn() -> bool) -> bool {
@@ -142,11 +138,11 @@ impl Transfer {
     /// Checks the content against the head of `SnapshotEnd`, and lets the handler read the end.
     pub(in crate::tcp) fn complete(&self, head: &[u8]) -> Result<(), FrameError> {
         self.update(|state| {
-            let any_length = self.is_resumable() && self.start.len == SnapshotEnvelope::UNKNOWN_LEN;
+            let any_length = self.start.len == SnapshotEnvelope::UNKNOWN_LEN;
             if !any_length && state.digest.len() != self.start.len {
                 return Err(FrameError::Malformed("the snapshot is shorter than declared"));
             }
-            if self.is_resumable() && state.digest.encode() != head {
+            if state.digest.encode() != head {
                 return Err(FrameError::Checksum);
             }
             state.is_complete = true;
@@ -169,7 +165,7 @@ impl Transfer {
         let deadline = Instant::now() + keepalive;
         let mut state = self.state.lock();
         loop {
-            if self.is_resumable() && acknowledged != Some(state.digest.len()) {
+            if acknowledged != Some(state.digest.len()) {
                 return Some(ReceiverFrame::Received(state.digest.len()));
             }
             if !state.is_active() {

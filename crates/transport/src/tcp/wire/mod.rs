@@ -1,10 +1,12 @@
 //! A connection's socket, with or without TLS.
 
-use std::io::{self, IoSlice, Read, Write};
+use std::io::{self, IoSlice, Read};
 use std::net::{Shutdown, TcpStream};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+
+use super::socket::send_vectored;
 
 #[cfg(feature = "tls")]
 mod session;
@@ -129,7 +131,7 @@ impl Wire {
     pub(super) fn send(&self, slices: &[IoSlice<'_>]) -> io::Result<Sent> {
         match self.secure.get() {
             Some(secure) => secure.send(&self.socket, slices),
-            None => match (&self.socket).write_vectored(slices)? {
+            None => match send_vectored(&self.socket, slices)? {
                 0 => Err(io::ErrorKind::WriteZero.into()),
                 taken => Ok(Sent { taken, unsent: false }),
             },
@@ -157,10 +159,15 @@ impl Wire {
     /// The first byte that arrives until the deadline, which remains to be read. `None` if the other side has closed
     /// the connection.
     pub(super) fn first_byte(&self, deadline: Instant) -> io::Result<Option<u8>> {
-        let left = deadline.saturating_duration_since(Instant::now());
-        self.set_read_timeout(left.max(Duration::from_millis(1)))?;
         let mut first = [0];
-        Ok((self.socket.peek(&mut first)? == 1).then_some(first[0]))
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            self.set_read_timeout(left.max(Duration::from_millis(1)))?;
+            match self.socket.peek(&mut first) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted && !left.is_zero() => {}
+                count => return Ok((count? == 1).then_some(first[0])),
+            }
+        }
     }
 
     /// Closes the sending direction.
@@ -202,6 +209,11 @@ impl Wire {
             self.read_timeout.store(0, Ordering::Relaxed);
         }
         set
+    }
+
+    /// How long a write waits without progress.
+    pub(super) fn write_timeout(&self) -> io::Result<Duration> {
+        Ok(self.socket.write_timeout()?.unwrap_or(Duration::MAX))
     }
 
     pub(super) fn set_write_timeout(&self, timeout: Duration) -> io::Result<()> {

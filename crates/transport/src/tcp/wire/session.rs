@@ -15,18 +15,18 @@ use rustls::{
 };
 
 use super::{Sent, TlsFailure};
-use crate::tls::{Certificate, HandshakeFault};
+use crate::tls::{Certificate, HandshakeFault, RevocationCheck};
 
 /// How many bytes are encrypted before the system gets them. Large appends then take few system calls.
 const SEND_BUFFER: usize = 64 << 10;
 /// How many bytes are taken from the system at once: some records, each of at most 16 KiB.
 const RECEIVE_BUFFER: usize = 64 << 10;
 
-/// This process's role in a TLS handshake.
+/// This process's role in a TLS handshake, and the check that follows it.
 pub(in super::super) enum Side<'a> {
-    Accepts(Arc<ServerConfig>),
+    Accepts(Option<RevocationCheck>, Arc<ServerConfig>),
     /// The host must be named in the other side's certificate.
-    Dials(Arc<ClientConfig>, &'a str),
+    Dials(Option<RevocationCheck>, Arc<ClientConfig>, &'a str),
 }
 
 /// The state of TLS on one connection.
@@ -34,6 +34,7 @@ pub(in super::super) struct Secure {
     connection: Mutex<Connection>,
     incoming: Mutex<ReceiveBuffer>,
     outgoing: Mutex<SendBuffer>,
+    revocation: Mutex<Option<RevocationCheck>>,
 }
 
 /// Encrypted bytes that have arrived and are not decrypted yet.
@@ -60,19 +61,25 @@ impl std::fmt::Debug for Secure {
 
 impl Secure {
     pub(in super::super) fn new(side: Side<'_>) -> Result<Self, TlsFailure> {
-        let mut connection = match side {
-            Side::Accepts(config) => ServerConnection::new(config).map(Connection::Server),
-            Side::Dials(config, host) => match ServerName::try_from(host) {
-                Ok(name) => ClientConnection::new(config, name.to_owned()).map(Connection::Client),
-                Err(_) => Err(rustls::Error::UnsupportedNameType),
+        let (revocation, connection) = match side {
+            Side::Accepts(check, config) => {
+                (check, ServerConnection::new(config).map(Connection::Server))
+            }
+            Side::Dials(check, config, host) => match ServerName::try_from(host) {
+                Ok(name) => {
+                    (check, ClientConnection::new(config, name.to_owned()).map(Connection::Client))
+                }
+                Err(_) => (check, Err(rustls::Error::UnsupportedNameType)),
             },
-        }
-        .map_err(|error| refused(&error))?;
+        };
+
+        let mut connection = connection.map_err(|error| refused(&error))?;
         connection.set_buffer_limit(Some(SEND_BUFFER));
         Ok(Self {
             connection: Mutex::new(connection),
             incoming: Mutex::default(),
             outgoing: Mutex::default(),
+            revocation: Mutex::new(revocation),
         })
     }
 
@@ -83,7 +90,16 @@ impl Secure {
         deadline: Instant,
     ) -> Result<(), TlsFailure> {
         loop {
-            while self.send(socket, &[]).map_err(TlsFailure::Io)?.unsent {}
+            match self.send(socket, &[]) {
+                Ok(Sent { unsent: false, .. }) => {}
+                Ok(_) => continue,
+                Err(error)
+                    if error.kind() == io::ErrorKind::Interrupted && Instant::now() < deadline =>
+                {
+                    continue;
+                }
+                Err(error) => return Err(TlsFailure::Io(error)),
+            }
             if !self.connection.lock().is_handshaking() {
                 return Ok(());
             }
@@ -236,6 +252,13 @@ impl Secure {
     pub(in super::super) fn finish(&self, socket: &TcpStream) {
         self.connection.lock().send_close_notify();
         let _ = self.send(socket, &[]);
+    }
+
+    /// Whether the other side's certificate has been revoked since the handshake.
+    pub(in super::super) fn is_revoked(&self) -> bool {
+        let Some(check) = &mut *self.revocation.lock() else { return false };
+        let chain = self.connection.lock().peer_certificates().unwrap_or_default().to_vec();
+        check.is_revoked(&chain)
     }
 
     /// Whether the other side's certificate is valid for one of these hosts. Fails with a description of it. Succeeds

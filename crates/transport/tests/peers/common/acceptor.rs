@@ -73,7 +73,7 @@ fn welcome_bytes() -> Vec<u8> {
         max_frame: 1 << 20,
         max_payloads: 1,
         purpose: purpose::MESSAGE,
-        ..Greeting::default()
+        ..Greeting::of_member()
     };
     let head = prost::Message::encode_to_vec(&greeting);
     let welcome = frame(&mut Key::GREETING.clone(), WELCOME, &head, &[]);

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+pub(crate) use oarlock_ports::wait_until;
 use oarlock_transport::{
     Envelope, FrameFault, Handler, Identity, Lane, PeerInfo, Refusal, SnapshotSendError,
     TcpOptions, TcpTransport, Transport,
@@ -114,13 +115,13 @@ impl Recorder {
 
     #[track_caller]
     pub(crate) fn wait_snapshot_begun(&self) {
-        eventually("the start of a snapshot", || self.snapshots_begun() > 0);
+        wait_until("the start of a snapshot", || self.snapshots_begun() > 0);
     }
 
     #[track_caller]
     pub(crate) fn wait_broken_snapshot(&self) {
         let is_broken = |event: &Event| matches!(event, Event::BrokenSnapshot { .. });
-        eventually("a read error in the handler", || self.events.lock().iter().any(is_broken));
+        wait_until("a read error in the handler", || self.events.lock().iter().any(is_broken));
     }
 
     /// Checks that the handler was called for one snapshot, and has stored this content.
@@ -298,16 +299,6 @@ impl Outcome {
     }
 }
 
-/// Waits for a condition that has no event.
-#[track_caller]
-pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + BOUND;
-    while !condition() {
-        assert!(Instant::now() < end, "{what} did not happen");
-        std::thread::sleep(Duration::from_millis(2));
-    }
-}
-
 /// Makes a call that must not hang, on a thread that is left behind if it does.
 #[track_caller]
 pub(crate) fn returns<T: Send + 'static>(
@@ -315,7 +306,7 @@ pub(crate) fn returns<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     let calling = std::thread::spawn(call);
-    eventually(&format!("the end of {what}"), || calling.is_finished());
+    wait_until(&format!("the end of {what}"), || calling.is_finished());
     calling.join().expect("the call does not panic")
 }
 
@@ -332,7 +323,7 @@ pub(crate) fn stopped<T: Transport>(transport: T) -> T {
 #[track_caller]
 pub(crate) fn assert_threads_end(stopped: impl Transport, handler: &Arc<Recorder>) {
     drop(stopped);
-    eventually("the end of all threads", || Arc::strong_count(handler) == 1);
+    wait_until("the end of all threads", || Arc::strong_count(handler) == 1);
 }
 
 /// For a timeout that must not expire: repeats `attempt` with four times the timeout, until that is generous. Use it

@@ -17,6 +17,7 @@ pub(crate) const SNAPSHOT_START: u8 = 7;
 pub(crate) const SNAPSHOT_CHUNK: u8 = 8;
 pub(crate) const SNAPSHOT_END: u8 = 9;
 pub(crate) const SNAPSHOT_ACCEPTED: u8 = 10;
+pub(crate) const ANSWER: u8 = 11;
 pub(crate) const SNAPSHOT_RESUME: u8 = 12;
 pub(crate) const SNAPSHOT_RECEIVED: u8 = 13;
 
@@ -89,6 +90,13 @@ pub(crate) struct Greeting {
     pub opens_reverse: bool,
     #[prost(bool, tag = "14")]
     pub resumes_snapshots: bool,
+}
+
+impl Greeting {
+    /// A greeting with only the abilities that every member names.
+    pub(crate) fn of_member() -> Self {
+        Self { opens_reverse: true, resumes_snapshots: true, ..Self::default() }
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -255,14 +263,21 @@ impl Raw {
         Ok((header[field::KIND], body[4 * payloads as usize..].to_vec()))
     }
 
-    /// Expects a refusal, after any signs of life, and then the end of the connection.
+    /// The next frame that is neither a sign of life nor an acknowledgement.
+    #[track_caller]
+    pub(crate) fn next_answer(&mut self) -> (u8, Vec<u8>) {
+        let first = if self.receive.0 == 0 { self.read_answer() } else { self.read() };
+        let mut next = first.expect("a frame");
+        while [ALIVE, SNAPSHOT_RECEIVED].contains(&next.0) {
+            next = self.next();
+        }
+        next
+    }
+
+    /// Expects a refusal as the [next answer](Self::next_answer), and then the end of the connection.
     #[track_caller]
     pub(crate) fn refusal(mut self) -> RefusalRecord {
-        let preface = if self.receive.0 == 0 { self.read_answer() } else { self.read() };
-        let mut next = preface.expect("a frame");
-        while next.0 == ALIVE {
-            next = self.read().expect("a frame");
-        }
+        let next = self.next_answer();
         assert_eq!(next.0, REFUSAL, "expected a refusal");
         self.assert_ended();
         RefusalRecord::decode(&next.1[..]).expect("a refusal")

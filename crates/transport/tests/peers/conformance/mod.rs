@@ -87,6 +87,7 @@ fn each_check_fails_on_a_broken_transport() {
             "no flaw for {check:?}"
         );
     }
+
     // In parallel, because several checks fail only at their timeout.
     std::thread::scope(|scope| {
         for (flaw, promise, expected) in FLAWS {

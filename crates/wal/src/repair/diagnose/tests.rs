@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{Cut, Listing, Remains, Walk, Weight};
+use super::{Cut, DamagedFiles, Listing, Severity, Walk};
 use crate::format::FRAME_HEADER;
 use crate::testing::SimDisk;
 use crate::{Batch, Content, Entry, Error, HardState, Options, SegmentId, SnapshotMark};
@@ -73,8 +73,9 @@ fn diagnose(disk: &SimDisk) -> Option<Cut> {
     let options = options(disk);
     let dir = Path::new(DIR);
     let ids = Listing::read(disk, dir).expect("lists").expect("exists").segments;
-    let remains = Remains::open(&options, dir, &ids).expect("opens").expect("has a header");
-    Walk::read(&remains).expect("reads").cut(&ids)
+    let damaged_files =
+        DamagedFiles::open(&options, dir, &ids).expect("opens").expect("has a header");
+    Walk::read(&damaged_files).expect("reads").cut(&ids)
 }
 
 /// How often a start came to each verdict.
@@ -94,7 +95,7 @@ impl Verdicts {
             Ok(log) => {
                 let cut = cut.unwrap_or_else(|| panic!("{context}: only a start finds a log"));
                 let end = options(disk).open_read_only(DIR).expect("opens").end();
-                assert_eq!(cut.lost.weight, Weight::Nothing, "{context}");
+                assert_eq!(cut.lost.severity, Severity::Nothing, "{context}");
                 assert_eq!(cut.at, end, "{context}");
                 assert_eq!(cut.first, log.first_index(), "{context}");
                 assert_eq!(cut.last, log.recovery().last, "{context}");
@@ -109,7 +110,7 @@ impl Verdicts {
             }
             Err(Error::Corrupt { last_good, .. }) => {
                 if let Some(cut) = &cut {
-                    assert_ne!(cut.lost.weight, Weight::Nothing, "{context}");
+                    assert_ne!(cut.lost.severity, Severity::Nothing, "{context}");
                 }
                 if last_good.is_some() {
                     assert_eq!(cut.map(|cut| cut.last), last_good, "{context}");
@@ -120,7 +121,7 @@ impl Verdicts {
         }
     }
 
-    /// Compares the sound log, and then each kind of damage to each frame. `other` has the same frames with other
+    /// Compares the healthy log, and then each kind of damage to each frame. `other` has the same frames with other
     /// payloads, which pass their checksums and break the chain.
     fn compare_damage(&mut self, name: &str, disk: &SimDisk, other: &SimDisk) {
         self.compare(disk, name);

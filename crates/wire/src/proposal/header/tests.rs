@@ -18,8 +18,8 @@ fn update() -> impl Strategy<Value = AttributeUpdate> {
     let urls = || proptest::collection::vec(".*", 0..3);
     prop_oneof![
         (any::<u64>(), ".*", urls(), any::<u64>()).prop_map(
-            |(member, name, client_urls, birth)| {
-                AttributeUpdate::Publish { member, name, client_urls, birth }
+            |(member, name, client_urls, directory_id)| {
+                AttributeUpdate::Publish { member, name, client_urls, directory_id }
             }
         ),
         (any::<u64>(), urls())
@@ -65,11 +65,12 @@ fn the_bytes_are_as_documented() {
     let data = Payload::Application { id, data: Bytes::from("x=1") }.encode();
     let expected = b"\x01\x4d\x69\x64\x21\xc5\x05\x9e\x8e\x03\xac\x02x=1";
     assert_eq!(data, expected.as_slice());
+
     let publish = AttributeUpdate::Publish {
         member: 1,
         name: "a".into(),
         client_urls: vec!["u".into()],
-        birth: 2,
+        directory_id: 2,
     };
     let id = ProposalId { origin: 1, incarnation: 1, sequence: 1 };
     let expected = b"\x02\x01\0\0\0\0\0\0\0\x01\x01\
@@ -78,10 +79,17 @@ fn the_bytes_are_as_documented() {
     let levels = Payload::Levels(Levels { library: 1, machine: 300 });
     assert_eq!(levels.encode(), b"\x03\x08\x01\x10\xac\x02".as_slice());
     assert_eq!(Payload::decode(&levels.encode()), Ok(levels));
-    let answer = ComparisonStep::Answer { index: 300, fingerprint: 7 };
+
+    let answer = |unordered| ComparisonStep::Answer { index: 300, fingerprint: 7, unordered };
     let answer_bytes = &b"\x08\xac\x02\x11\x07\0\0\0\0\0\0\0"[..];
     let comparison_header = &b"\x04\x01\0\0\0\0\0\0\0\x01\x01"[..];
-    for (step, bytes) in [(ComparisonStep::Begin, &b""[..]), (answer, answer_bytes)] {
+    let of_service = [answer_bytes, b"\x19\x09\0\0\0\0\0\0\0"].concat();
+
+    for (step, bytes) in [
+        (ComparisonStep::Begin, &b""[..]),
+        (answer(None), answer_bytes),
+        (answer(Some(9)), &of_service),
+    ] {
         let compared = Payload::Comparison { id, step };
         let expected = [comparison_header, bytes].concat();
         assert_eq!(compared.encode(), expected);
@@ -101,6 +109,7 @@ fn faults_are_told_apart() {
     let from_member_zero = b"\x01\0\0\0\0\0\0\0\0\x01\x01";
     assert_eq!(decode(from_member_zero), Err(HeaderError::NoOrigin));
     assert_eq!(decode(long), Err(HeaderError::Malformed), "a number of more than 64 bits");
+
     let padded = b"\x01\x01\0\0\0\0\0\0\0\x81\0\x01";
     assert_eq!(decode(padded), Err(HeaderError::Malformed), "one id has one spelling");
     let malformed_update = b"\x02\x01\0\0\0\0\0\0\0\x01\x01\xff";
@@ -140,7 +149,7 @@ fn a_varint_is_read_as_prost_reads_it_if_it_is_in_the_shortest_form() {
             let mut rest = bytes.as_slice();
             let value = prost::encoding::decode_varint(&mut rest).ok();
             let shortest = value.filter(|value| encoded_len_varint(*value) == bytes.len());
-            assert_eq!(varint(&bytes), shortest.map(|value| (value, rest)), "{bytes:x?}");
+            assert_eq!(read_varint(&bytes), shortest.map(|value| (value, rest)), "{bytes:x?}");
         }
     }
 }

@@ -81,6 +81,7 @@ fn inconsistent_bytes_are_refused() {
     };
     let one = [2, 0, 0, 0, 0, 0, 0, 0];
     assert!(decode(vec![record(1, 1, &one, false)]).is_ok());
+
     for bad in [
         vec![record(2, 1, &one, false), record(1, 1, &one, false)],
         vec![record(1, 1, &one, false), record(1, 1, &one, false)],

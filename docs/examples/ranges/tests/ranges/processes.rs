@@ -201,6 +201,7 @@ fn two_of_three_hosts_are_lost_for_good_and_the_ranges_are_rescued_and_grow_back
     cluster.kill(&[3])?; // so that every write reaches the survivor
     let mut allowed = write_and_split(&cluster, "old")?;
     assert!(cluster.call(1, "rescue 2 3")?.contains("host 2 is named as lost, and answers"));
+
     cluster.kill(&[2])?;
     for request in ["plan 2 3", "rescue 2 3"] {
         let answer = cluster.call(1, request)?;
@@ -211,6 +212,7 @@ fn two_of_three_hosts_are_lost_for_good_and_the_ranges_are_rescued_and_grow_back
             "{answer}"
         );
     }
+
     cluster.insist(1, "put z new")?;
     allowed.insert("z".into(), vec!["value new".into()]);
     cluster.kill(&[1])?;

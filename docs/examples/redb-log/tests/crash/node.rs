@@ -16,14 +16,17 @@ use crate::disk::Disk;
 
 const STARTS: u32 = 4;
 const ENTRIES_PER_SNAPSHOT: u64 = 10;
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn acknowledged_lines_survive_compaction_and_power_cuts() -> Result<(), Box<dyn Error>> {
     let cluster = Cluster::from_initial("test", &[("a", ["http://a:2380"])])?;
     let id = cluster.member_by_name("a").ok_or("a is not listed")?.id;
     let founding = Boot::New { id, cluster };
-    let config = Config::new().snapshot_count(ENTRIES_PER_SNAPSHOT).snapshot_catchup_entries(2);
+    let config = Config::new()
+        .founding_delay(Duration::ZERO)
+        .snapshot_count(ENTRIES_PER_SNAPSHOT)
+        .snapshot_catchup_entries(2);
     let (dir, mut disk) = (tempfile::tempdir()?, Disk::default());
     let (mut acknowledged, mut released) = (String::new(), 0);
 
@@ -41,7 +44,7 @@ fn acknowledged_lines_survive_compaction_and_power_cuts() -> Result<(), Box<dyn 
         })?;
 
         // Writes until all entries of earlier starts are released. One more line follows, which syncs the release.
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while released <= last_at_start {
             assert!(Instant::now() < deadline, "start {start}: the log is not compacted");
             released = reader.first_index() - 1;

@@ -57,6 +57,7 @@ impl Service for JobQueue {
     const VERSION: u32 = 1;
     const MIGRATIONS: &[(u32, fn(&mut Self))] = &[(1, |queue| queue.jobs.order_by_priority())];
 
+    /// The trait requires this, but members call only `apply_at`. It suits a test of the newest rules.
     fn apply(&mut self, request: Request<Command>) -> Answer {
         self.answers.once(request, |command| self.jobs.apply(command, Self::VERSION))
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::HOUR_MS;
-use crate::client::{Client, send};
+use crate::client::{Client, receive, send};
 use crate::process::{eventually, leader_first, plan, start_all};
 
 const JOBS: &str = env!("CARGO_BIN_EXE_jobs");
@@ -121,4 +121,39 @@ fn the_next_leader_requeues_a_claim_for_a_worker_that_waits() {
     assert!(claimed.elapsed() >= Duration::from_secs(1));
     assert_eq!(second, json!({"claim": 2, "job": 1, "payload": "paint"}));
     assert_eq!((complete(&client, &first).0, complete(&client, &second).0), (410, 200));
+}
+
+#[test]
+fn a_job_costs_few_entries_however_many_workers_wait() {
+    const WAITERS: u64 = 60;
+    const JOBS_SUBMITTED: u64 = 10;
+
+    let mut members = plan();
+    start_all(&mut members, JOBS);
+    let client = Client::of(&members);
+    client.ok("POST /jobs", json!({"payload": "the version has risen", "priority": 1}));
+    claim(&client);
+
+    let [leader, ..] = leader_first(&mut members);
+    let ready = send(leader.http, "", "GET /ready", &Value::Null).and_then(receive).unwrap();
+    assert_eq!(ready.0, 200, "{ready:?}");
+    let entries =
+        || leader.metric("etcd_server_proposals_committed_total").unwrap().parse::<u64>().unwrap();
+
+    let before = entries();
+    let terms = json!({"ttl_ms": HOUR_MS, "wait_ms": 60_000});
+    let wait = |n| send(leader.http, &format!("waiter {n}"), "POST /claims", &terms).unwrap();
+    let _waiters: Vec<_> = (0..WAITERS).map(wait).collect();
+    let before = eventually("their first attempts", || {
+        Some(entries()).filter(|now| *now >= before + WAITERS)
+    });
+
+    for job in 1..=JOBS_SUBMITTED {
+        client.ok("POST /jobs", json!({"payload": "one"}));
+        eventually("its claim", || {
+            (client.ok("GET /jobs", Value::Null)["claimed"] == job + 1).then_some(())
+        });
+    }
+    let written = entries() - before;
+    assert!(written <= 4 * JOBS_SUBMITTED, "{written} entries");
 }

@@ -13,11 +13,11 @@ use tokio::net::TcpSocket;
 use crate::client::{receive, send};
 
 /// Only a failing test waits this long.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[track_caller]
 pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(value) = attempt() {
             return value;
@@ -104,13 +104,15 @@ impl Process {
         fs::remove_dir_all(self.dir.path().join("data")).unwrap();
     }
 
-    /// Whether the member answers, and its metric has this value.
+    /// The value of a metric, if the member answers.
+    pub fn metric(&self, name: &str) -> Option<String> {
+        let (_, page) = send(self.http, "", "GET /metrics", &Value::Null).and_then(receive).ok()?;
+        let line = page.lines().find(|line| line.starts_with(&format!("{name}{{")))?;
+        line.rsplit(' ').next().map(str::to_owned)
+    }
+
     fn has(&self, metric: &str, value: &str) -> bool {
-        let page = send(self.http, "", "GET /metrics", &Value::Null).and_then(receive);
-        let (start, end) = (format!("{metric}{{"), format!("}} {value}"));
-        page.is_ok_and(|(_, text)| {
-            text.lines().any(|it| it.starts_with(&start) && it.ends_with(&end))
-        })
+        self.metric(metric).is_some_and(|found| found == value)
     }
 
     #[track_caller]

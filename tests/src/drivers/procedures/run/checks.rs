@@ -262,8 +262,8 @@ impl Run<'_> {
         // Only Oarlock's lists explain a difference, and etcd lets the call time out until it is ready.
         let asked = if self.system == System::Oarlock { &running[..] } else { &[] };
         let lists = self.ask(asked, |_, machine| {
-            let members = machine.client.members_serializable().ok()?;
-            let listed = members.iter().filter_map(|it| self.site.machine_at(&it.peer_urls));
+            let urls = machine.listed_urls()?;
+            let listed = urls.iter().filter_map(|urls| self.site.machine_at(urls));
             Some(listed.collect::<BTreeSet<_>>().into_iter().collect())
         })?;
         let is_fresh = |at: &usize| self.machines[*at].directory.view.is_none();

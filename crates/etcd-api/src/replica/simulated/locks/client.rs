@@ -18,7 +18,7 @@ use tonic::{Request, Status};
 
 use super::{
     Counts, count,
-    server::{PATIENCE, Server},
+    server::{Server, WAIT_TIMEOUT},
 };
 use crate::leases::{LeaseQuestion, ask};
 
@@ -59,12 +59,12 @@ impl<T: Send + 'static> Call<T> {
     fn take(
         call: &mut Option<Self>,
         now: Duration,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<(Duration, Result<T, Status>)> {
         let Self { asked, answer, .. } = call.as_mut()?;
         let answer = match answer.try_recv() {
             Ok(answer) => answer,
-            Err(oneshot::error::TryRecvError::Empty) if now < *asked + patience => return None,
+            Err(oneshot::error::TryRecvError::Empty) if now < *asked + timeout => return None,
             Err(_) => Err(Status::unavailable("no answer")),
         };
         let asked = *asked;
@@ -152,8 +152,8 @@ impl Client {
 
     /// Takes the answers of a member that has applied the log up to `applied`, and others up to `latest`. Returns
     /// whether the client has got the lock.
-    pub(super) fn hear(&mut self, now: Duration, applied: u64, latest: u64) -> bool {
-        if let Some((asked, granted)) = Call::take(&mut self.grant, now, PATIENCE * 2) {
+    pub(super) fn handle_answers(&mut self, now: Duration, applied: u64, latest: u64) -> bool {
+        if let Some((asked, granted)) = Call::take(&mut self.grant, now, WAIT_TIMEOUT * 2) {
             match granted {
                 Ok(()) => {
                     (self.has_lease, self.alive) = (true, Duration::ZERO);
@@ -164,7 +164,7 @@ impl Client {
             }
         }
 
-        if let Some((asked, renewed)) = Call::take(&mut self.renewal, now, PATIENCE * 2) {
+        if let Some((asked, renewed)) = Call::take(&mut self.renewal, now, WAIT_TIMEOUT * 2) {
             match renewed {
                 Ok(0) => self.lose(),
                 Ok(_) => {
@@ -176,11 +176,11 @@ impl Client {
             }
         }
 
-        if let Some((_, Err(_))) = Call::take(&mut self.end, now, PATIENCE * 2) {
+        if let Some((_, Err(_))) = Call::take(&mut self.end, now, WAIT_TIMEOUT * 2) {
             self.take_another_id();
         }
 
-        let locked = Call::take(&mut self.lock, now, PATIENCE * 3);
+        let locked = Call::take(&mut self.lock, now, WAIT_TIMEOUT * 3);
         match locked {
             Some((_, Ok(turn))) if turn > 0 && self.is_sure(now) => {
                 (self.turn, self.holds) = (Some((key(self.lease), turn)), true);
@@ -237,7 +237,7 @@ impl Client {
             let node = at.node.clone();
             let renew = async move {
                 let question = LeaseQuestion { renew: vec![lease], ..LeaseQuestion::default() };
-                let answer = ask(&node, &question, PATIENCE).await?;
+                let answer = ask(&node, &question, WAIT_TIMEOUT).await?;
                 Ok(answer.renewed.first().copied().unwrap_or_default())
             };
             self.renewal = Call::new(at, now, renew);

@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// How long a member waits for its node, or for another member.
-pub(super) const PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often tasks that wake each other have a turn before the time goes on.
 const ROUNDS: usize = 8;
@@ -45,7 +45,7 @@ const LIMITS: RequestLimits = RequestLimits {
     members_use_tls: false,
     watch_progress_interval: Duration::from_secs(600),
     min_lease_ttl_secs: 1,
-    request_timeout: PATIENCE,
+    request_timeout: WAIT_TIMEOUT,
 };
 
 /// The server on one member, from one start to the next.
@@ -195,7 +195,7 @@ impl SimNode {
     }
 
     async fn bounded<T>(&self, answer: oneshot::Receiver<Result<T, Error>>) -> Result<T, Error> {
-        match timeout(PATIENCE, answer).await {
+        match timeout(WAIT_TIMEOUT, answer).await {
             Ok(Ok(answer)) => answer,
             _ => Err(Error::TimedOut),
         }
@@ -253,7 +253,7 @@ impl Backend for SimNode {
 
     async fn need_machine_level(&self, _: u32) -> Result<(), Error> {
         match self.kv().with(Store::level) {
-            Level::Latest => Err(oarlock_kv::Refusal::LevelTooLow.into()),
+            Level::NoHistory => Err(oarlock_kv::Refusal::LevelTooLow.into()),
             _ => Ok(()),
         }
     }

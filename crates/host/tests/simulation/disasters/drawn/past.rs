@@ -16,7 +16,7 @@ const WAIT: u32 = 100;
 impl Run {
     pub(super) fn draw_past(&mut self) {
         for family in 0..self.random.u64(1..=2) {
-            self.found(family);
+            self.bootstrap(family);
         }
         let leaves_at = self.random.u32(..3);
         for step in 0..self.random.u32(3..12) {
@@ -38,14 +38,14 @@ impl Run {
         }
     }
 
-    fn found(&mut self, family: u64) {
+    fn bootstrap(&mut self, family: u64) {
         let mut founders = self.site.hosts();
         self.random.shuffle(&mut founders);
         founders.truncate([1, 2, 3, 3, 3, 3, 3, 5][self.random.usize(..8)]);
         let (mut group, range) = (CREATED + family, first_range(CREATED + family));
         if self.random.bool() {
             group = 1 + family;
-            self.site.found(
+            self.site.bootstrap(
                 group,
                 &founders,
                 &Shard { range: range.clone(), keys: BTreeSet::new() },

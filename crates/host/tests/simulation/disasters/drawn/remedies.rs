@@ -10,7 +10,7 @@ impl Run {
             if let Obstacle::Down { host } | Obstacle::Unreadable { host } = obstacle {
                 assert!(
                     self.site.damage.lock().contains(&(host, group)),
-                    "{obstacle}, and is sound"
+                    "{obstacle}, and is healthy"
                 );
             }
         }

@@ -1,12 +1,13 @@
 //! The names and help texts of the metrics, from plain values. They are part of the table in `docs/operate/metrics.md`.
 
 use std::collections::{BTreeMap, HashMap};
+use std::fmt;
 use std::time::Duration;
 
 use oarlock_core::{Comparison, LevelStatus, Role, Stats, Vitals};
 use oarlock_transport::PeerStats;
 use prometheus::core::Collector;
-use prometheus::{IntCounterVec, IntGaugeVec, Opts};
+use prometheus::{IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder};
 
 use crate::driver::state::histograms::Histograms;
 
@@ -104,13 +105,26 @@ pub struct Page<'a> {
 }
 
 impl<'a> Page<'a> {
+    /// Writes the present values of `collector` in Prometheus's text format.
+    ///
+    /// # Errors
+    /// Writing has failed, or a metric is invalid.
+    pub fn write(collector: Box<dyn Collector>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A registry sorts the series, and leaves out the metrics that have none, which the encoder refuses.
+        let registry = Registry::new();
+        registry.register(collector).map_err(|_| fmt::Error)?;
+
+        let text = TextEncoder::new().encode_to_string(&registry.gather());
+        f.write_str(&text.map_err(|_| fmt::Error)?)
+    }
+
     /// Every metric, also one that has no series now.
     pub(super) fn of(
         reading: &Reading,
         histograms: &Histograms,
         labels: &'a HashMap<String, String>,
     ) -> Vec<Box<dyn Collector>> {
-        let Histograms { syncs, round_trips } = histograms.clone();
+        let Histograms { syncs, round_trips, .. } = histograms.clone();
         let mut page = Self { labels, metrics: vec![Box::new(syncs), Box::new(round_trips)] };
         page.progress(reading);
         page.events(&reading.stats);
@@ -167,41 +181,10 @@ impl<'a> Page<'a> {
         self.gauges("oarlock_build_info", help, ["version"], [(version, 1)]);
     }
 
-    fn events(&mut self, stats: &Stats) {
-        for (name, help, value) in [
-            ("leader_changes_seen", "Leader changes seen.", stats.leader_changes),
-            ("proposals_failed", "Proposals that ended without a result.", stats.proposals_failed),
-            ("heartbeat_send_failures", "Heartbeats that left late.", stats.heartbeats_late),
-            ("slow_read_indexes", "Linearizable reads that had to ask again.", stats.read_retries),
-            ("read_indexes_failed", "Linearizable reads that failed.", stats.reads_failed),
-        ] {
-            self.counters(&format!("etcd_server_{name}_total"), help, [], [([], value)]);
-        }
-
-        for (name, help, value) in [
-            ("proposals_forwarded", "Proposals sent on to the leader.", stats.forwards),
-            ("entries_applied", "Entries applied.", stats.applied),
-            ("log_writes", "Writes to the log.", stats.writes),
-            (
-                "log_syncs",
-                "Syncs of the log: fewer than writes means that writers share them.",
-                stats.syncs,
-            ),
-            (
-                "disk_stalls",
-                "Times that the disk stalled for an election timeout.",
-                stats.disk_stalls,
-            ),
-            ("snapshots_taken", "Snapshots of the own state.", stats.snapshots_taken),
-            ("snapshots_failed", "Snapshots of the own state given up.", stats.snapshots_failed),
-            ("snapshots_installed", "Snapshots received and installed.", stats.snapshots_installed),
-            (
-                "messages_refused",
-                "Raft messages that the validator refused.",
-                stats.messages_refused,
-            ),
-        ] {
-            self.counters(&format!("oarlock_{name}_total"), help, [], [([], value)]);
+    /// Adds the counters of a node, or their sums over a host's nodes.
+    pub fn events(&mut self, stats: &Stats) {
+        for (name, help, value) in stats.metrics() {
+            self.counters(name, help, [], [([], value)]);
         }
     }
 

@@ -1,0 +1,87 @@
+//! Users with many roles, and roles with many permissions, whose indexes are built in steps.
+
+use fastrand::Rng;
+use oarlock_auth::{Access, Identity, Users};
+
+use crate::script::change;
+
+const ROLES: usize = 30;
+const KEYS: usize = 60;
+
+fn apply(users: &mut Users, line: &str) {
+    let change = change(line);
+    let most = users.bytes() + users.added_bytes(&change);
+    let _ = users.apply(&Identity::Server, &change); // a random change may be refused
+    assert!(users.bytes() <= most, "{line}");
+}
+
+/// Whether one of ann's permissions allows `access` to the key with this number and to all keys up to the next.
+fn is_granted(users: &Users, access: Access, number: usize) -> bool {
+    let key = format!("{number:02}");
+    let roles = users.user("ann").expect("she stays").roles().filter_map(|role| users.role(role));
+    roles.flat_map(|role| role.permissions()).any(|permission| {
+        let has_key = permission.key <= key && key < permission.range_end;
+        has_key && [access, Access::ReadWrite].contains(&permission.access)
+    })
+}
+
+#[test]
+fn checks_between_changes_see_exactly_the_present_permissions() {
+    let mut outcomes = [0; 2];
+    for seed in 0..6 {
+        let mut rng = Rng::with_seed(seed);
+        let mut users = Users::default();
+        for line in ["user root", "grant root root", "user ann", "enable"] {
+            apply(&mut users, line);
+        }
+        let roles = if seed % 2 == 0 { ROLES } else { 2 };
+        for role in 0..roles {
+            apply(&mut users, &format!("role r{role}"));
+            apply(&mut users, &format!("grant ann r{role}"));
+        }
+
+        for _ in 0..200 {
+            let role = rng.usize(..roles);
+            let from = rng.usize(..KEYS);
+            let range = format!("{from:02} {:02}", from + rng.usize(1..3));
+            let line = match rng.u8(..20) {
+                0 => format!("revoke ann r{role}"),
+                1..3 => format!("grant ann r{role}"),
+                3..8 => format!("forbid r{role} {range}"),
+                _ => format!("permit r{role} {} {range}", ["r", "w", "rw"][rng.usize(..3)]),
+            };
+            let before = users.clone();
+            apply(&mut users, &line);
+
+            // The copy shares indexes with the changed state, and must not notice.
+            for users in [&users, &before].repeat(6) {
+                let access = if rng.bool() { Access::Read } else { Access::Write };
+                let first = if rng.bool() { from } else { rng.usize(..KEYS) };
+                let end = first + rng.usize(1..4);
+                let expected = (first..end).all(|number| is_granted(users, access, number));
+
+                let [key, range_end] = [first, end].map(|number| format!("{number:02}"));
+                let rights = users.rights(&Identity::by_name("ann")).expect("she is known");
+                let checked = rights.check(access, key.as_bytes(), range_end.as_bytes());
+                assert_eq!(checked.is_ok(), expected, "seed {seed}: {key} to {end} after {line}");
+                outcomes[usize::from(expected)] += 1;
+            }
+        }
+        assert_eq!(Users::decode(&users.encode()).map(|it| it.bytes()), Ok(users.bytes()));
+    }
+    assert!(outcomes.iter().all(|count| *count > 2000), "denied and allowed: {outcomes:?}");
+}
+
+#[test]
+fn long_names_and_keys_count_in_full_and_are_shown_in_part() {
+    let long = "é".repeat(50_000);
+    let mut users = Users::default();
+    for line in [format!("role {long}"), format!("permit {long} r {long} -")] {
+        apply(&mut users, &line);
+        assert!(change(&line).to_string().len() < 2000);
+    }
+    assert!(users.bytes() > 200_000);
+
+    apply(&mut users, &format!("unrole {long}"));
+    assert_eq!(users.bytes(), 0);
+}

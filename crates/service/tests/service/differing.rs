@@ -1,0 +1,172 @@
+//! A member that a majority has named as different answers nothing, until it has their state again (V13).
+
+use std::collections::HashSet;
+
+use oarlock_service::{Error, Node, Service};
+use serde::{Deserialize, Serialize, Serializer};
+
+use crate::replays::{Account, setup};
+use crate::support::{BOUND, Sites, fails, started, wait_for};
+
+type Healthy = Node<Account<false>>;
+type Odd = Node<Account<true>>;
+
+/// Two members have answered an overdraft, which the third, their leader, has refused.
+fn mixed(sites: &Sites) -> ([Healthy; 2], Odd) {
+    let healthy = [0, 1].map(|site| setup(sites, site).found(&sites.urls));
+    let odd: Odd = started(setup(sites, 2).found(&sites.urls));
+    let healthy = healthy.map(started);
+
+    wait_for("its leadership", || {
+        healthy
+            .iter()
+            .find_map(|node| node.handle().transfer_leader(odd.handle().id()).wait().ok());
+        (odd.handle().leader() == odd.handle().id()).then_some(())
+    });
+    odd.ready().wait().expect("it is healthy so far");
+    healthy[0].propose(-50).wait().expect("it is applied");
+    (healthy, odd)
+}
+
+fn until_found<S: Service>(node: &Node<S>) {
+    wait_for("V13: the finding", || {
+        matches!(node.read_stale(|_| ()), Err(Error::Differs)).then_some(())
+    });
+}
+
+#[test]
+fn a_named_member_answers_nothing_and_hands_over_but_votes_and_saves_its_state() {
+    let sites = Sites::new(3);
+    let ([a, b], odd) = mixed(&sites);
+    let waiting = odd.wait_for(|_| None::<()>);
+    until_found(&odd);
+
+    fails(waiting.wait(), "The majority may be the wrong side: first back up");
+    for refusal in [odd.read(|_| ()).wait(), odd.propose(1).wait(), odd.ready().wait()] {
+        assert!(matches!(refusal, Err(Error::Differs)), "V13: {refusal:?}");
+    }
+    wait_for("V13: the handover", || {
+        (![0, odd.handle().id()].contains(&a.handle().leader())).then_some(())
+    });
+
+    let backup = sites.root.path().join("backup");
+    odd.backup(&backup).wait().expect("V13: a backup");
+    odd.handle().snapshot_now(BOUND).wait().expect("V13: a snapshot");
+    drop(odd);
+
+    // The snapshot has the wrong state, and the log no longer has the comparison.
+    drop(b);
+    let odd: Healthy = started(sites.at(2).found(&sites.urls));
+    assert!(matches!(odd.read_stale(|_| ()), Err(Error::Differs)), "V13: after a restart");
+    a.propose(1).wait().expect("V13: it votes");
+    assert_eq!(a.read(|account| account.0).wait().ok(), Some(-49));
+    assert!(matches!(odd.read(|_| ()).wait(), Err(Error::Differs)), "V13");
+
+    let other = Sites::new(1);
+    let restored: Odd = started(other.at(0).restore(&backup, &other.urls));
+    assert_eq!(restored.read(|account| account.0).wait().ok(), Some(0));
+}
+
+/// The next regular comparison is a minute away.
+#[test]
+fn a_replay_that_reaches_the_majoritys_state_starts_and_ends_the_finding() {
+    let sites = Sites::new(3);
+    let (healthy, odd) = mixed(&sites);
+    until_found(&odd);
+    drop((healthy, odd));
+
+    let nodes = sites.found::<Account<false>>(3);
+    let mended = nodes[2].with_timeout(BOUND / 2);
+    wait_for("V13: the end of the finding", || {
+        mended.read(|account| account.0).wait().ok().filter(|it| *it == -50)
+    });
+    assert!(mended.handle().comparison().index > 0 && !sites.dir(2).join("differs").exists());
+}
+
+#[test]
+fn the_guide_leads_out_if_no_other_member_can_lead() {
+    let sites = Sites::new(3);
+    let (healthy, odd) = mixed(&sites);
+    until_found(&odd);
+    let backup = sites.root.path().join("backup");
+    odd.backup(&backup).wait().expect("a backup");
+    drop((healthy, odd));
+
+    // The others are lost, and this member's state is the one to keep.
+    let rescued: Odd = started(sites.at(2).rescue());
+    wait_for("V13: it is its own majority", || rescued.ready().wait().ok());
+    rescued.propose(3).wait().expect("it is applied");
+    assert_eq!(rescued.read(|account| account.0).wait().ok(), Some(3));
+}
+
+#[test]
+fn without_a_majority_that_agrees_all_members_serve() {
+    let sites = Sites::new(2);
+    let healthy = setup::<Account<false>>(&sites, 0).found(&sites.urls);
+    let odd: Odd = started(setup(&sites, 1).found(&sites.urls));
+    let healthy = started(healthy);
+    healthy.propose(-50).wait().expect("it is applied");
+
+    let first = wait_for("a report", || odd.handle().comparison().difference).index;
+    wait_for("later reports", || {
+        odd.handle().comparison().difference.filter(|it| it.index > first + 6)
+    });
+    assert_eq!(healthy.read(|account| account.0).wait().ok(), Some(-50), "V13");
+    assert_eq!(odd.read(|account| account.0).wait().ok(), Some(0), "V13");
+}
+
+/// A set that is written as one text. With `SHUFFLES`, that ends with whichever element a hash set yields first.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Tags<const SHUFFLES: bool>(#[serde(serialize_with = "tags::<SHUFFLES, _>")] String);
+
+fn tags<const SHUFFLES: bool, S: Serializer>(tags: &str, to: S) -> Result<S::Ok, S::Error> {
+    if SHUFFLES && !tags.is_empty() {
+        let set: HashSet<_> = tags.chars().collect();
+        return to.serialize_str(&tags.chars().chain(set.into_iter().take(1)).collect::<String>());
+    }
+    to.serialize_str(tags)
+}
+
+impl<const SHUFFLES: bool> Service for Tags<SHUFFLES> {
+    type Command = String;
+    type Output = ();
+    fn apply(&mut self, tags: String) {
+        self.0 = tags;
+    }
+}
+
+#[test]
+fn a_named_member_whose_hash_is_not_steady_keeps_serving() {
+    let sites = Sites::new(3);
+    let healthy = [0, 1].map(|site| setup::<Tags<false>>(&sites, site).found(&sites.urls));
+    let odd = started(setup::<Tags<true>>(&sites, 2).found(&sites.urls));
+    let healthy = healthy.map(started);
+    healthy[0].propose(('a'..='z').collect()).wait().expect("it is applied");
+
+    let named =
+        || odd.handle().comparison().difference.filter(|it| it.members == [odd.handle().id()]);
+    let first = wait_for("a report", named).index;
+    wait_for("later reports", || named().filter(|it| it.index > first + 16));
+    assert_eq!(odd.read(|tags| tags.0.len()).wait().ok(), Some(26), "V13");
+}
+
+#[test]
+fn two_named_members_of_five_stop_answering_and_leave_the_lead_to_a_third() {
+    let sites = Sites::new(5);
+    let healthy = [0, 1, 2].map(|site| setup::<Account<false>>(&sites, site).found(&sites.urls));
+    let odd = [3, 4].map(|site| setup::<Account<true>>(&sites, site).found(&sites.urls));
+    let (healthy, odd) = (healthy.map(started), odd.map(started));
+    healthy[0].propose(-50).wait().expect("it is applied");
+    odd.iter().for_each(until_found);
+
+    // The healthy members that are left are no majority, and need the votes of the others.
+    let [a, rest @ ..] = healthy;
+    drop(rest);
+    wait_for("V13: the lead of a healthy member", || {
+        (a.handle().leader() == a.handle().id()).then_some(())
+    });
+    assert_eq!(
+        a.propose(1).wait().and_then(|()| a.read(|account| account.0).wait()).ok(),
+        Some(-49)
+    );
+}

@@ -1,0 +1,147 @@
+//! A log has one thread for its maintenance, from its opening until its close (W21).
+//!
+//! Tests that count threads run in a child process, where no other test has a log.
+
+use std::process::Command;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
+
+use assert_matches::assert_matches;
+use oarlock_wal::testing::SimDisk;
+use oarlock_wal::{Error, Maintainer, Options};
+
+use crate::confined::in_child;
+use crate::util::{DIR, FRAMES_START, SEGMENT_SIZE, options, reopen};
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+fn on_real_disk() -> Options {
+    Options::new().segment_size(SEGMENT_SIZE)
+}
+
+fn alone(test: fn()) {
+    let Some(()) = oarlock_ports::require_proc() else { return };
+    in_child("W21", Command::new("/proc/self/exe"), test);
+}
+
+fn threads() -> usize {
+    fs::read_dir("/proc/self/task").expect("lists").count()
+}
+
+/// The kernel lists a thread for a moment after it was joined.
+#[track_caller]
+fn assert_threads(expected: usize) {
+    let deadline = Instant::now() + Duration::from_secs(5);
+    while threads() > expected && Instant::now() < deadline {
+        thread::yield_now();
+    }
+    assert_eq!(threads(), expected, "W21");
+}
+
+#[test]
+fn with_the_defaults_old_damage_at_the_end_is_not_taken_for_a_torn_tail() {
+    let [dir, copy] = [(); 2].map(|()| tempfile::tempdir().expect("tempdir"));
+    let log = on_real_disk().create(&dir, b"").expect("creates");
+    log.wait(log.push(1, 0, "acknowledged").expect("appends").1).expect("syncs");
+
+    // The copy is what a kill would leave, without the entry.
+    let open_damaged_copy = || {
+        let mut bytes = fs::read(dir.path().join("00000001.wal")).expect("reads");
+        let at = bytes[FRAMES_START..].windows(12).position(|it| it == b"acknowledged");
+        bytes[FRAMES_START + at.expect("written")..].fill(0);
+        fs::write(copy.path().join("00000001.wal"), bytes).expect("writes");
+        on_real_disk().open_read_only(&copy).map(|log| log.last_index())
+    };
+    let deadline = Instant::now() + TIMEOUT;
+    while !matches!(open_damaged_copy(), Err(Error::Corrupt { .. })) {
+        assert!(Instant::now() < deadline, "W21: {:?}", open_damaged_copy());
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn a_log_has_one_thread_until_it_is_closed_or_dropped() {
+    alone(|| {
+        let (dir, others) = (tempfile::tempdir().expect("tempdir"), threads());
+        let log = on_real_disk().create(&dir, b"").expect("creates");
+        assert_threads(others + 1);
+
+        let maintainers = [(); 2].map(|()| Maintainer::spawn(&log).expect("shares"));
+        assert_threads(others + 1);
+        drop((maintainers, log.clone()));
+        assert_threads(others + 1);
+
+        let (clone, _kept) = (log.clone(), Maintainer::spawn(&log).expect("shares"));
+        log.close().expect("closes");
+        let _late = Maintainer::spawn(&clone).expect("does nothing");
+        assert_threads(others);
+
+        let log = on_real_disk().open(&dir).expect("opens");
+        assert_matches!(on_real_disk().open(&dir), Err(Error::Locked { .. }));
+        assert_threads(others + 1);
+        drop(log);
+        assert_threads(others);
+
+        fs::write(dir.path().join("00000001.wal"), "damaged").expect("writes");
+        assert_matches!(on_real_disk().open(&dir), Err(Error::Corrupt { .. }));
+        assert_threads(others);
+    });
+}
+
+#[test]
+fn a_log_that_is_simulated_or_told_so_has_a_thread_only_on_request() {
+    alone(|| {
+        let (dir, others) = (tempfile::tempdir().expect("tempdir"), threads());
+        let simulated = options(&SimDisk::new()).create(DIR, b"").expect("creates");
+        let told = on_real_disk().maintainer(false).create(&dir, b"").expect("creates");
+        assert_threads(others);
+
+        for log in [&simulated, &told, &told] {
+            let [first, second] = [(); 2].map(|()| Maintainer::spawn(log).expect("starts"));
+            drop(first);
+            assert_threads(others + 1);
+            drop(second);
+            assert_threads(others);
+        }
+
+        let asked = Options::new().maintainer(true).vfs(Arc::new(SimDisk::new()));
+        let _log = asked.segment_size(SEGMENT_SIZE).create(DIR, b"").expect("creates");
+        assert_threads(others + 1);
+    });
+}
+
+#[test]
+fn the_lock_is_held_until_the_thread_has_ended() {
+    let disk = SimDisk::new();
+    let log = options(&disk).create(DIR, b"").expect("creates");
+    let held = disk.hold_syncs();
+    let _maintainer = Maintainer::spawn(&log).expect("starts");
+    assert!(held.wait_for(1, TIMEOUT), "the thread syncs a new segment");
+
+    let dropping = thread::spawn(move || drop(log));
+    thread::sleep(Duration::from_millis(100)); // time enough to return too early
+    assert_matches!(reopen(&disk), Err(Error::Locked { .. }));
+    drop(held);
+    dropping.join().expect("no panic");
+    reopen(&disk).expect("the lock is free");
+}
+
+#[test]
+fn without_a_thread_no_log_is_created_or_left_locked() {
+    let mut child = Command::new(env::current_exe().expect("this test"));
+    // No stack of this size can be mapped. The test itself then runs on the main thread.
+    child.env("RUST_MIN_STACK", (1_u64 << 62).to_string()).arg("--test-threads=1");
+    in_child("W21", child, || {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let refused = on_real_disk().create(&dir, b"");
+        assert_matches!(refused, Err(Error::Io { op: "start a thread for", .. }));
+
+        let log = on_real_disk().maintainer(false).create(&dir, b"").expect("there is no log yet");
+        assert_matches!(Maintainer::spawn(&log), Err(Error::Io { .. }));
+        log.close().expect("closes");
+
+        assert_matches!(on_real_disk().open(&dir), Err(Error::Io { op: "start a thread for", .. }));
+        on_real_disk().maintainer(false).open(&dir).expect("the lock is free");
+    });
+}
