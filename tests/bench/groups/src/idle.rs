@@ -18,7 +18,7 @@ use oarlock_host::{HostStatus, group_config, host_of};
 use tokio::{runtime::Builder, task::JoinSet};
 
 use crate::{
-    callers::{HOSTS, PATIENCE},
+    callers::{HOSTS, WAIT_TIMEOUT},
     hosts::{Host, Node},
     processes::{Process, Processes, Usage, identity},
 };
@@ -201,7 +201,7 @@ fn read_all(Host { host, .. }: &Host) -> Result<()> {
     Builder::new_current_thread().enable_time().build()?.block_on(async {
         let mut reads = JoinSet::new();
         for group in host.groups() {
-            reads.spawn(tokio::time::timeout(PATIENCE, read(host.group(group)?)));
+            reads.spawn(tokio::time::timeout(WAIT_TIMEOUT, read(host.group(group)?)));
         }
         reads.join_next().await.ok_or("the host has no groups")???;
         println!("served");
@@ -220,7 +220,7 @@ fn ask_some(Host { host, id, .. }: &Host) -> Result<Duration> {
             let node = host.group(groups[(3 * number + *id as usize) * 104_729 % groups.len()])?;
             let begun = Instant::now();
             reads.spawn(async move {
-                tokio::time::timeout(PATIENCE, read(node)).await.map(|()| begun.elapsed())
+                tokio::time::timeout(WAIT_TIMEOUT, read(node)).await.map(|()| begun.elapsed())
             });
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

@@ -4,9 +4,11 @@ mod callers;
 mod counts;
 mod hosts;
 mod idle;
+mod light;
 mod looped;
 mod open;
 mod processes;
+mod rafts;
 mod writes;
 
 use std::{
@@ -22,7 +24,14 @@ const GROUPS: Bench = Bench {
     name: "groups",
     title: "Many groups in one process",
     about: "Entries have 128 B unless stated. Three hosts use TCP on the loopback, and sync to one disk.",
-    published: &[writes::LOOPED, counts::COUNTS, idle::IDLE, open::OPEN],
+    published: &[
+        writes::LOOPED,
+        light::OFFERED,
+        light::RESTING,
+        counts::COUNTS,
+        idle::IDLE,
+        open::OPEN,
+    ],
     others: &[
         writes::ALONE,
         writes::COSTS,
@@ -38,6 +47,7 @@ const GROUPS: Bench = Bench {
     child: |args| match args.child.as_deref().and_then(|task| task.split_once(' ')) {
         Some((counts::CHILD, task)) => counts::child(task, args),
         Some((idle::CHILD, task)) => idle::child(task, args),
+        Some((light::CHILD, variant)) => light::child(variant, args),
         _ => open::child(args),
     },
 };

@@ -1,4 +1,4 @@
-//! Writes to many groups: beside a single group, beside raft-rs with raft-engine, and under overload.
+//! Writes to many groups: beside a single group, raft-rs with raft-engine and openraft, and under overload.
 
 use std::{path::Path, time::Duration};
 
@@ -8,7 +8,7 @@ use oarlock_bench_harness::{
     costs,
     data::Scratch,
     report::{Row, Unit},
-    turns::{summary, take_turns},
+    turns::{Budget, summary, take_turns},
     work::{Setting, Work},
 };
 use tokio::runtime::Runtime;
@@ -19,13 +19,17 @@ use crate::{
     hosts,
     idle::IDLE_GROUPS,
     looped,
+    rafts::{self, Choices},
 };
 
-const OURS: &str = "oarlock-host";
-const LOOP: &str = "raft-rs with raft-engine";
+pub(crate) const OURS: &str = "oarlock-host";
+pub(crate) const LOOP: &str = "raft-rs with raft-engine";
+pub(crate) const OPENRAFT: &str = "openraft";
 const NODE: &str = "a single group";
 /// From so many groups on, an idle contender's heartbeats would take a noticeable part of the other's cores.
 const MANY: u64 = 500;
+/// The bytes that an engine fills ahead for one turn.
+pub(crate) const BRIEF_PREFILL: u64 = looped::PURGE_BYTES / 4;
 
 pub(crate) const ALONE: Work = Work {
     name: "host-node",
@@ -35,7 +39,7 @@ pub(crate) const ALONE: Work = Work {
         let case =
             Case { work: ALONE.name, groups: 64, idle: 0, load: Load { callers: 1, len: LEN } };
         let turns = case.compare(setting, (NODE, case), hosts::start_nodes)?;
-        report.rows.push(case.row(&turns, "speed vs a single group"));
+        report.rows.push(case.row(&turns, &["speed vs a single group"]));
         Ok(())
     },
 };
@@ -50,7 +54,7 @@ pub(crate) const AMONG_IDLE: Work = Work {
                 (setting.args.scaled(IDLE_GROUPS) as u64, Load { callers, len: LEN });
             let case = Case { work: AMONG_IDLE.name, groups: 1, idle, load };
             let turns = case.compare(setting, (NODE, case), hosts::start_nodes)?;
-            report.rows.push(case.row(&turns, "speed vs a single group"));
+            report.rows.push(case.row(&turns, &["speed vs a single group"]));
         }
         Ok(())
     },
@@ -58,13 +62,20 @@ pub(crate) const AMONG_IDLE: Work = Work {
 
 pub(crate) const LOOPED: Work = Work {
     name: "host-loop",
-    title: "many groups beside raft-rs with raft-engine",
+    title: "many groups beside raft-rs with raft-engine, and beside openraft",
     notes: "Each caller has one write in flight at its group's leader. The 48 groups get writes of 16 B. With 1,000 \
-            groups, each round starts new hosts, so that no contender pays for the other's heartbeats.",
+            groups, each round starts new hosts, so that no contender pays for another's heartbeats. openraft 0.10 \
+            has one `Raft` for each group, and each of its hosts one raft-engine and one connection to each other \
+            host. Before each row, six choices of its tuning are tried in turn, and each is kept if it gains. \
+            openraft is favoured: it has no checksums on the wire, writes no commit index, and drops the calls that \
+            only announce a commit.",
     run: |setting, report| {
         for case in beside_loop(LOOPED.name, setting.args) {
-            let turns = case.beside_loop(setting)?;
-            report.rows.push(case.row(&turns, "speed vs raft-rs"));
+            let choices = case.tune_openraft(setting)?;
+            let turns = case.beside_both(setting, choices)?;
+            let mut row = case.row(&turns, &["speed vs raft-rs", "speed vs openraft"]);
+            row.text("openraft's tuning", choices);
+            report.rows.push(row);
         }
         Ok(())
     },
@@ -112,7 +123,7 @@ pub(crate) const OVERLOAD: Work = Work {
         for case in [more_callers].into_iter().chain(more_groups) {
             let turns = case
                 .compare(setting, ("1,000 callers", usual), |dir| hosts::start(dir, groups, 0))?;
-            let mut row = case.row(&turns, "speed vs 1,000");
+            let mut row = case.row(&turns, &["speed vs 1,000"]);
             let messages: Vec<_> = turns[1].measured.iter().map(|it| it.costs.messages).collect();
             row.figure("messages", summary(&messages).p50);
             row.figure("elections", turns[1].sum(|turn| turn.elections) as f64);
@@ -149,10 +160,57 @@ impl Turns {
 
 impl Case {
     fn beside_loop(self, setting: &Setting<'_>) -> Result<[Turns; 2]> {
-        // Enough for one turn, or until the engine recycles its files.
-        let is_brief = self.groups >= MANY || setting.args.quick;
-        let prefill = if is_brief { looped::PURGE_BYTES / 4 } else { looped::PURGE_BYTES };
+        let prefill = self.prefill(setting.args);
         self.compare(setting, (LOOP, self), |dir| looped::start(dir, self.groups, prefill))
+    }
+
+    /// Enough for one turn, or until an engine recycles its files.
+    fn prefill(self, args: &Args) -> u64 {
+        if self.groups >= MANY || args.quick { BRIEF_PREFILL } else { looped::PURGE_BYTES }
+    }
+
+    /// Tries each change of openraft's choices for one turn, and keeps it if it gains.
+    fn tune_openraft(self, setting: &Setting<'_>) -> Result<Choices> {
+        let runtime = runtime()?;
+        let time = |choices| {
+            let start = |dir: &Path| rafts::start(dir, self.groups, BRIEF_PREFILL, choices);
+            let mut tried = Contender::new(OPENRAFT, &start);
+            tried.turn(self, setting, &runtime).map(|()| tried.turns[0].time)
+        };
+
+        let mut best = Choices::PLAIN;
+        let mut shortest = time(best)?;
+        for change in Choices::CHANGES {
+            let mut changed = best;
+            change(&mut changed);
+            // With a bad choice, its groups may lose their leaders.
+            if let Some(shorter) = time(changed).ok().filter(|time| *time < shortest) {
+                best = changed;
+                shortest = shorter;
+            }
+        }
+        Ok(best)
+    }
+
+    fn beside_both(self, setting: &Setting<'_>, choices: Choices) -> Result<[Turns; 3]> {
+        let runtime = runtime()?;
+        let prefill = self.prefill(setting.args);
+        let start_loop = |dir: &Path| looped::start(dir, self.groups, prefill);
+        let start_rafts = |dir: &Path| rafts::start(dir, self.groups, prefill, choices);
+        let start_ours = |dir: &Path| hosts::start(dir, self.groups, self.idle);
+
+        let mut looped = Contender::new(LOOP, &start_loop);
+        let mut rafts = Contender::new(OPENRAFT, &start_rafts);
+        let mut ours = Contender::new(OURS, &start_ours);
+        take_turns(
+            &mut [
+                Box::new(|_| looped.turn(self, setting, &runtime)),
+                Box::new(|_| rafts.turn(self, setting, &runtime)),
+                Box::new(|_| ours.turn(self, setting, &runtime)),
+            ],
+            budget(setting.args),
+        )?;
+        Ok([looped.finish(), rafts.finish(), ours.finish()])
     }
 
     /// Lets another contender, with its case, and three hosts take turns.
@@ -164,20 +222,20 @@ impl Case {
     ) -> Result<[Turns; 2]> {
         let runtime = runtime()?;
         let start_ours = |dir: &Path| hosts::start(dir, self.groups, self.idle);
-        let mut theirs = Contender { name, start: &start, running: None, turns: Vec::new() };
-        let mut ours =
-            Contender { name: OURS, start: &start_ours, running: None, turns: Vec::new() };
+        let mut theirs = Contender::new(name, &start);
+        let mut ours = Contender::new(OURS, &start_ours);
         take_turns(
             &mut [
                 Box::new(|_| theirs.turn(their_case, setting, &runtime)),
                 Box::new(|_| ours.turn(self, setting, &runtime)),
             ],
-            setting.args.times(14.0, if setting.args.quick { 5 } else { 10 }),
+            budget(setting.args),
         )?;
         Ok([theirs.finish(), ours.finish()])
     }
 
-    fn row(self, turns: &[Turns; 2], speed: &str) -> Row {
+    /// The last contender is ours. `speeds` has a heading for the ratio to each other one.
+    fn row(self, turns: &[Turns], speeds: &[&str]) -> Row {
         let callers = if self.load.callers == 1 { "caller" } else { "callers" };
         let case = match self.groups {
             1 => format!("{} {callers}", self.load.callers),
@@ -195,9 +253,15 @@ impl Case {
                 contender.sum(|turn| turn.elections),
             ));
         }
-        row.ratio(speed, &turns[0].times(), &turns[1].times());
+        for (speed, theirs) in speeds.iter().zip(turns) {
+            row.ratio(speed, &theirs.times(), &turns[speeds.len()].times());
+        }
         row
     }
+}
+
+fn budget(args: &Args) -> Budget {
+    args.times(12.0, if args.quick { 5 } else { 10 })
 }
 
 /// The timed part of a turn: a second by default. A quarter as much warms up before it.
@@ -213,7 +277,11 @@ struct Contender<'a, L> {
     turns: Vec<Measured>,
 }
 
-impl<L: Leader> Contender<'_, L> {
+impl<'a, L: Leader> Contender<'a, L> {
+    fn new(name: &'static str, start: &'a dyn Fn(&Path) -> Result<Cluster<L>>) -> Self {
+        Self { name, start, running: None, turns: Vec::new() }
+    }
+
     fn turn(&mut self, case: Case, setting: &Setting<'_>, runtime: &Runtime) -> Result<()> {
         let (cluster, scratch) = match self.running.take() {
             Some(running) => running,

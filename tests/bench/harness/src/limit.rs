@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bytes::Bytes;
-use oarlock_wal::vfs::{Access, RealVfs, Vfs};
+use oarlock_wal::{RealVfs, Vfs, vfs::Access};
 
 /// Larger pieces make larger folios in the page cache, which make every later small write slower.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
@@ -68,7 +68,9 @@ impl Records {
     /// Maps the file. Nothing is read yet.
     pub fn open(path: &Path, len: usize) -> io::Result<Self> {
         let file = RealVfs.open(path, Access::Read)?;
-        let map = file.view(0, file.len()? as usize)?;
+        #[expect(unsafe_code, reason = "the baseline reads through a map, as the log does")]
+        // SAFETY: only `create` writes the file, and it has returned.
+        let map = unsafe { file.view(0, file.len()? as usize) }?;
         Ok(Self { map, record: record(len) })
     }
 

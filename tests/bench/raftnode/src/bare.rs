@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
-use oarlock_raftnode::raft_logger;
+use oarlock_raftnode::status::raft_logger;
 use raft::eraftpb::{Entry, Message};
 use raft::storage::MemStorage;
 use raft::{Config, RawNode};

@@ -11,15 +11,16 @@ use oarlock_bench_harness::Result;
 use oarlock_bench_harness::costs::Traffic;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::storage::{LogStore, MemSnapshots, SnapshotStore, WalOptions};
 use oarlock_raftnode::transport::{
     Envelope, Handler, PeerError, PeerInfo, SnapshotDone, SnapshotEnvelope, SnapshotSendError,
     Stats, Transport,
 };
-use oarlock_raftnode::{Config, LogStore, MemSnapshots, NodeBuilder, SnapshotStore, WalOptions};
+use oarlock_raftnode::{Config, NodeBuilder};
 
 use crate::machine::Counter;
 use crate::memory::MemoryLog;
-use crate::nodes::{Node, PATIENCE};
+use crate::nodes::{Node, WAIT_TIMEOUT};
 
 type Handlers = BTreeMap<u64, Arc<dyn Handler>>;
 
@@ -138,7 +139,7 @@ impl DirectNodes {
             }
         }
         connected.get_or_init(|| handlers);
-        let leader = all[0].0.until_leader(PATIENCE).wait()?;
+        let leader = all[0].0.until_leader(WAIT_TIMEOUT).wait()?;
         let (leader, _) =
             all.iter().find(|(node, _)| node.id() == leader).ok_or("an unknown leader")?;
         Ok(Self { leader: leader.clone(), all })

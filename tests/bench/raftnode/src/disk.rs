@@ -2,12 +2,13 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use oarlock_wal::vfs::{Access, File, Lock, RealVfs, Vfs};
+use oarlock_wal::vfs::{Access, File, Lock};
+use oarlock_wal::{RealVfs, Vfs};
 use parking_lot::Mutex;
 
 /// The real disk, with an adjustable delay before every sync. Clones share their settings.
@@ -58,6 +59,22 @@ impl Vfs for Disk {
         RealVfs.sync_dir(dir)
     }
 
+    fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
+        RealVfs.absolute(path)
+    }
+
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        RealVfs.rename_new(from, to)
+    }
+
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        RealVfs.remove_dir(dir)
+    }
+
+    fn is_locked(&self, path: &Path) -> io::Result<bool> {
+        RealVfs.is_locked(path)
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         RealVfs.lock(path)
     }
@@ -82,12 +99,22 @@ impl File for SlowFile {
         self.file.read_exact_at(buf, offset)
     }
 
-    fn view(&self, offset: u64, len: usize) -> io::Result<Bytes> {
-        self.file.view(offset, len)
+    #[expect(unsafe_code, reason = "the log is measured with its maps")]
+    unsafe fn view(&self, offset: u64, len: usize) -> io::Result<Bytes> {
+        // SAFETY: the caller's promise is passed on.
+        unsafe { self.file.view(offset, len) }
     }
 
     fn is_viewed(&mut self) -> bool {
         self.file.is_viewed()
+    }
+
+    fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_uncached_at(buf, offset)
+    }
+
+    fn has_name(&self, path: &Path) -> io::Result<bool> {
+        self.file.has_name(path)
     }
 
     fn len(&self) -> io::Result<u64> {

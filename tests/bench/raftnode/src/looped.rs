@@ -17,13 +17,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
 use oarlock_raftnode::bootstrap::{Boot, Recovered, boot};
-use oarlock_raftnode::core::prune_messages;
+use oarlock_raftnode::core::{LogView, prune_messages};
 use oarlock_raftnode::membership::{Cluster, ProposalId, record};
+use oarlock_raftnode::status::raft_logger;
+use oarlock_raftnode::storage::{LogBatch, LogStore, WalOptions, WalStore};
 use oarlock_raftnode::transport::{
     FrameFault, Handler, Identity, Lane, PeerInfo, Refusal, TcpOptions, TcpTransport, Transport,
 };
-use oarlock_raftnode::wire::{self, Forward, ForwardKind, Hello, Inbound};
-use oarlock_raftnode::{LogBatch, LogStore, LogView, Payload, WalOptions, WalStore, raft_logger};
+use oarlock_raftnode::wire::{self, Forward, ForwardKind, Hello, Inbound, Payload};
 use raft::eraftpb::{
     ConfChange, ConfChangeType, Entry, EntryType, HardState, Message, MessageType,
 };
@@ -239,8 +240,8 @@ impl Member {
 
     fn run(mut self, queue: &Receiver<Arrival>) -> Result<()> {
         loop {
-            let patience = self.next_tick.saturating_duration_since(Instant::now());
-            let first = match queue.recv_timeout(patience) {
+            let timeout = self.next_tick.saturating_duration_since(Instant::now());
+            let first = match queue.recv_timeout(timeout) {
                 Ok(arrival) => Some(arrival),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),

@@ -42,6 +42,10 @@ impl StateMachine for Counter {
         self.count = u64::from_be_bytes(bytes.as_slice().try_into()?);
         Ok(())
     }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
 }
 
 impl SnapshotView for Counter {

@@ -53,7 +53,11 @@ pub(crate) enum OurNodes {
 impl OurNodes {
     /// The options are `Config::shared_passes`, and `never_blocks` on the state machine.
     pub(crate) fn start(medium: Medium, dir: &Path, with_options: bool) -> Result<Self> {
-        let config = if medium == Medium::Memory { Config::new() } else { without_snapshots() };
+        let config = if medium == Medium::Memory {
+            Config::new().founding_delay(std::time::Duration::ZERO)
+        } else {
+            without_snapshots()
+        };
         let config = config.shared_passes(with_options);
         let machine = Counter::new(with_options);
         Ok(match medium {

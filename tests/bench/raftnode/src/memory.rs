@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use oarlock_raftnode::raft::eraftpb::Entry;
-use oarlock_raftnode::{LogBatch, LogError, LogReader, LogState, LogStore};
+use oarlock_raftnode::storage::{LogBatch, LogError, LogReader, LogState, LogStore};
 
 /// Durable as long as the process lives.
 #[derive(Clone, Default)]

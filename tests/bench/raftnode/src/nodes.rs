@@ -11,11 +11,9 @@ use oarlock_bench_harness::Result;
 use oarlock_bench_harness::costs::Traffic;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::storage::{LogStore, SnapshotStore, WalOptions};
 use oarlock_raftnode::transport::{Identity, TcpOptions, TcpTransport};
-use oarlock_raftnode::{
-    Applied, Config, LogStore, NodeBuilder, NodeHandle, Pending, ProposeError, SnapshotStore,
-    WalOptions,
-};
+use oarlock_raftnode::{Applied, Config, NodeBuilder, NodeHandle, Pending, ProposeError};
 
 use crate::disk::Disk;
 use crate::machine::Counter;
@@ -24,7 +22,7 @@ use crate::tasks::Writer;
 use crate::watched::{Heartbeats, Watched};
 
 /// How long a cluster may take to find a leader.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One member.
 pub(crate) type Node = NodeHandle<u64>;
@@ -51,7 +49,7 @@ impl Writer for Node {
 
 /// The defaults, without snapshots: their cost is not measured, and the synchronous loop takes none.
 pub(crate) const fn without_snapshots() -> Config {
-    Config::new().snapshot_count(u64::MAX)
+    Config::new().founding_delay(Duration::ZERO).snapshot_count(u64::MAX)
 }
 
 /// A member that is alone, over any log; it leads when this returns.
@@ -74,7 +72,7 @@ pub(crate) fn alone(
             Ok(Arc::new(transport))
         },
     )?;
-    node.until_leader(PATIENCE).wait()?;
+    node.until_leader(WAIT_TIMEOUT).wait()?;
     Ok(node)
 }
 
@@ -148,7 +146,7 @@ impl Nodes {
             all.heartbeats.push(heartbeats);
         }
         all.nodes.iter().try_for_each(|node| {
-            node.until_leader(PATIENCE).wait().ok().map(drop).ok_or("no leader")
+            node.until_leader(WAIT_TIMEOUT).wait().ok().map(drop).ok_or("no leader")
         })?;
         Ok(all)
     }

@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
+use oarlock_raftnode::Config;
 use oarlock_raftnode::bootstrap::{Boot, boot};
-use oarlock_raftnode::core::{ApplyStage, Core, Effects, Held};
+use oarlock_raftnode::core::{ApplyStage, Core, Effects, Held, LogView};
 use oarlock_raftnode::membership::ProposalId;
-use oarlock_raftnode::wire::{Forward, ForwardKind};
-use oarlock_raftnode::{Config, LogBatch, LogStore, LogView, MemSnapshots, Payload};
+use oarlock_raftnode::storage::{LogBatch, LogStore, MemSnapshots};
+use oarlock_raftnode::wire::{Forward, ForwardKind, Payload};
 use raft::eraftpb::{EntryType, Message};
 
 use crate::direct::unlistening;

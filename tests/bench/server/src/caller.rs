@@ -24,7 +24,7 @@ use crate::watcher::Watcher;
 /// The keys in a page of a list, as in Kubernetes.
 const PAGE: i64 = 500;
 /// How long a turn may overrun, with all its events.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The put of an object of Kubernetes. The lengths are spread evenly from 2 to 20 KiB.
 pub(crate) fn object(number: u64) -> PutRequest {
@@ -141,7 +141,7 @@ impl Callers {
     /// Lets each client call for `time`, and at least once, and waits for all events. Returns the nanoseconds per call.
     pub(crate) async fn run_for(&mut self, time: Duration) -> Result<f64> {
         let begun = Instant::now();
-        let calls = tokio::time::timeout(time + PATIENCE, self.run_until(begun + time)).await;
+        let calls = tokio::time::timeout(time + WAIT_TIMEOUT, self.run_until(begun + time)).await;
         let calls = calls.map_err(|_| "an answer or an event is missing")??;
         Ok(begun.elapsed().as_nanos() as f64 / calls as f64)
     }

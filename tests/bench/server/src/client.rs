@@ -23,7 +23,7 @@ const KEYS_A_TXN: u64 = 100;
 /// Connections that fill a server.
 const FILLERS: u64 = 8;
 /// No call takes longer than this, not even etcd's compaction of a large state on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(600);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 static RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| Runtime::new().expect("threads for the client can be started"));
@@ -87,7 +87,7 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) async fn connect(url: &str) -> Result<Self> {
         let endpoint = Endpoint::from_shared(url.to_owned())?
-            .timeout(PATIENCE)
+            .timeout(WAIT_TIMEOUT)
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20);
         let channel = endpoint.connect().await?;

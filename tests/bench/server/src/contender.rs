@@ -18,7 +18,7 @@ pub(crate) const ETCD: &str = "etcd";
 pub(crate) const OURS: &str = "oarlock";
 
 /// How long a server may take to start or to stop.
-const PATIENCE: Duration = Duration::from_secs(300);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Flags that mean the same to all: room for a million revisions, and a snapshot every 10,000 entries.
 const FLAGS: [&str; 2] = ["--quota-backend-bytes=8589934592", "--snapshot-count=10000"];
@@ -179,7 +179,7 @@ impl Member {
 
     pub(crate) fn stop(&mut self) -> Result<()> {
         self.process.terminate().map_err(failed)?;
-        self.process.wait(PATIENCE).map(drop).map_err(failed)
+        self.process.wait(WAIT_TIMEOUT).map(drop).map_err(failed)
     }
 
     /// Starts a stopped member, and does not wait for it.
@@ -226,7 +226,7 @@ impl Member {
     }
 
     pub(crate) fn wait_until_idle_for(&self, period: Duration) -> Result<()> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < end {
             let before = self.processor_time()?;
             std::thread::sleep(period);
@@ -252,7 +252,7 @@ impl Member {
 
     /// Waits until the member answers a linearizable read.
     pub(crate) fn wait(&self) -> Result<()> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_TIMEOUT;
         client::block_on(async {
             loop {
                 let answered = async { Client::connect(&self.url()).await?.header().await };
@@ -272,7 +272,7 @@ impl Member {
 /// Repeats a change of the members, which etcd refuses until they have been connected for five seconds. Returns when
 /// the successful attempt began.
 fn once_healthy(change: impl Fn() -> Result<()>) -> Result<Instant> {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + WAIT_TIMEOUT;
     loop {
         let begun = Instant::now();
         match change() {

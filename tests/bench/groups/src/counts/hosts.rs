@@ -5,10 +5,8 @@ use std::{path::Path, sync::Arc};
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
 use oarlock_host::{HostBuilder, ManualHost};
-use oarlock_raftnode::{
-    Role,
-    transport::{Handler, PeerInfo},
-};
+use oarlock_raftnode::status::Role;
+use oarlock_raftnode::transport::{Handler, PeerInfo};
 
 use super::{Answer, Clock, Mailbag, Stepped, output};
 use crate::{

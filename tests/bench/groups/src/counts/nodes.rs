@@ -13,8 +13,10 @@ use std::{
 
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
+use oarlock_raftnode::status::Role;
+use oarlock_raftnode::storage::WalOptions;
 use oarlock_raftnode::{
-    Config, NodeBuilder, Role, WalOptions,
+    Config, NodeBuilder,
     bootstrap::{Boot, boot},
     hosted::{Hosted, Job, JobKind, Runtime, Work, random_id},
     membership::Cluster,

@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
-use oarlock_wal::{Batch, Maintainer, Wal};
+use oarlock_wal::{Batch, Wal};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::{EntryPayload, LogState, RaftLogReader};
@@ -55,13 +55,10 @@ impl Log {
         Self { held: Arc::default(), writer: None }
     }
 
-    /// The `maintainer` ends with the log.
-    pub(super) fn synced(wal: Wal, maintainer: Option<Maintainer>) -> Result<Self> {
+    pub(super) fn synced(wal: Wal) -> Result<Self> {
         let (writer, writes) = channel();
-        std::thread::Builder::new().name("openraft-writer".into()).spawn(move || {
-            write_all(&wal, &writes);
-            drop(maintainer);
-        })?;
+        let thread = std::thread::Builder::new().name("openraft-writer".into());
+        thread.spawn(move || write_all(&wal, &writes))?;
         Ok(Self { held: Arc::default(), writer: Some(writer) })
     }
 }

@@ -2,12 +2,10 @@
 //! data, and function calls or TCP for a network.
 
 mod log;
-mod machine;
 mod network;
 mod tcp;
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
@@ -16,114 +14,27 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use oarlock_bench_harness::Result;
 use oarlock_bench_harness::costs::Traffic;
-use oarlock_wal::{Maintainer, Options, Wal};
-use openraft::type_config::alias::DefaultEntryOf;
-use openraft::{Config, RaftTypeConfig, ServerState, SnapshotPolicy, impls};
-use serde::{Deserialize, Serialize};
+pub(crate) use oarlock_bench_openraft::Tuning;
+use oarlock_bench_openraft::{Machine, Request, Types};
+use oarlock_wal::{Options, Wal};
+use openraft::{Config, ServerState, SnapshotPolicy};
 use tokio::runtime::Runtime;
 
 use crate::medium::Medium;
-use crate::nodes::PATIENCE;
+use crate::nodes::WAIT_TIMEOUT;
 use crate::tasks::{Writer, runtime};
 use log::Log;
-use machine::Machine;
 use network::{Network, Route};
 
 const IDS: [u64; 3] = [0, 1, 2];
 
-/// The types of its benchmark. `declare_raft_types!` would choose another responder.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Types;
-
-impl RaftTypeConfig for Types {
-    type D = Request;
-    type R = ();
-    type NodeId = u64;
-    type Node = ();
-    type Term = u64;
-    type LeaderId = impls::leader_id_adv::LeaderId<u64, u64>;
-    type Vote = impls::Vote<Self::LeaderId>;
-    type Membership = impls::Membership<u64, ()>;
-    type MembershipEdit = impls::ChangeMembers<u64, ()>;
-    type Payload = impls::EntryPayload<Request, Self::Membership>;
-    type Entry = DefaultEntryOf<Self>;
-    type Responder<T: Send + 'static> = impls::OneshotResponder<Self, T>;
-    type Batch<T: Send + 'static> = impls::InlineBatch<T>;
-    type AsyncRuntime = impls::TokioRuntime;
-    type ErrorSource = impls::BoxedErrorSource;
-}
-
-pub(crate) type Raft = openraft::Raft<Types, Machine>;
-
-/// The data of a write, if it has any. Clones share it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Request(Option<Bytes>);
-
-impl fmt::Display for Request {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a request")
-    }
-}
+pub(crate) type Raft = openraft::Raft<Types, Machine<()>>;
 
 impl Writer for Raft {
     async fn write(&self, data: &[u8]) -> Result<()> {
         self.client_write(Request((!data.is_empty()).then(|| Bytes::copy_from_slice(data))))
             .await?;
         Ok(())
-    }
-}
-
-/// The choices that openraft leaves to its user, and that matter to speed.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Tuning {
-    /// The threads of its runtime.
-    pub(crate) workers: usize,
-    /// Whether the callers have a runtime of their own.
-    pub(crate) has_callers_apart: bool,
-    /// Whether its network implements `stream_append`.
-    pub(crate) is_pipelined: bool,
-    /// `Config::broadcast_submitted_on_append`.
-    pub(crate) broadcasts_early: bool,
-    /// Whether `Config::api_batch_linger_ms` is 1, and not 0.
-    pub(crate) lingers: bool,
-}
-
-impl Tuning {
-    pub(crate) const PLAIN: Self = Self {
-        workers: 1,
-        has_callers_apart: false,
-        is_pipelined: false,
-        broadcasts_early: false,
-        lingers: false,
-    };
-
-    pub(crate) fn all() -> Vec<Self> {
-        let mut all = Vec::new();
-        for (workers, has_callers_apart) in [(1, false), (1, true), (2, false)] {
-            for is_pipelined in [false, true] {
-                for (broadcasts_early, lingers) in [(false, false), (true, false), (true, true)] {
-                    all.push(Self {
-                        workers,
-                        has_callers_apart,
-                        is_pipelined,
-                        broadcasts_early,
-                        lingers,
-                    });
-                }
-            }
-        }
-        all
-    }
-}
-
-impl fmt::Display for Tuning {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let apart = if self.has_callers_apart { ", callers apart" } else { "" };
-        let pipelined = if self.is_pipelined { ", pipelined" } else { "" };
-        let early = if self.broadcasts_early { ", early broadcast" } else { "" };
-        let linger = if self.lingers { ", linger" } else { "" };
-        let threads = if self.workers == 1 { "thread" } else { "threads" };
-        write!(f, "{} {threads}{apart}{pipelined}{early}{linger}", self.workers)
     }
 }
 
@@ -147,7 +58,7 @@ fn config(medium: Medium) -> Config {
 
 async fn start_member(id: u64, config: Config, network: &Network, log: Log) -> Result<Raft> {
     let config = Arc::new(config.validate()?);
-    Ok(Raft::new(id, config, network.clone(), log, Machine::default()).await?)
+    Ok(Raft::new(id, config, network.clone(), log, Machine::new(())).await?)
 }
 
 /// Must be called within the member's runtime.
@@ -158,10 +69,10 @@ fn listen(listener: TcpListener, member: &Raft, network: &Network) -> Result<()>
     Ok(())
 }
 
-async fn found_cluster(leader: &Raft) -> Result<()> {
+async fn bootstrap_cluster(leader: &Raft) -> Result<()> {
     leader.initialize(BTreeSet::from(IDS)).await?;
-    leader.wait(Some(PATIENCE)).state(ServerState::Leader, "the election").await?;
-    leader.wait(Some(PATIENCE)).applied_index_at_least(Some(1), "the first entry").await?;
+    leader.wait(Some(WAIT_TIMEOUT)).state(ServerState::Leader, "the election").await?;
+    leader.wait(Some(WAIT_TIMEOUT)).applied_index_at_least(Some(1), "the first entry").await?;
     Ok(())
 }
 
@@ -184,16 +95,14 @@ impl OpenMember {
         for (id, port) in IDS.into_iter().zip(ports) {
             network.add(id, Route::Port(*port));
         }
-        let mut config = config(Medium::Tcp);
-        config.broadcast_submitted_on_append = Some(tuning.broadcasts_early);
-        config.api_batch_linger_ms = Some(tuning.lingers.into());
+        let config = tuning.applied_to(config(Medium::Tcp));
 
         let runtime = runtime("openraft", tuning.workers)?;
         let raft = runtime.block_on(async {
-            let raft = start_member(IDS[place], config, &network, Log::synced(wal, None)?).await?;
+            let raft = start_member(IDS[place], config, &network, Log::synced(wal)?).await?;
             listen(listener, &raft, &network)?;
             if place == 0 {
-                found_cluster(&raft).await?;
+                bootstrap_cluster(&raft).await?;
             }
             Result::<_>::Ok(raft)
         })?;
@@ -219,9 +128,7 @@ impl OpenNodes {
                 let log = if medium == Medium::Memory {
                     Log::in_memory()
                 } else {
-                    let wal = Options::new().create(dir.join(id.to_string()), b"bench")?;
-                    let maintainer = Maintainer::spawn(&wal)?;
-                    Log::synced(wal, Some(maintainer))?
+                    Log::synced(Options::new().create(dir.join(id.to_string()), b"bench")?)?
                 };
                 let member = start_member(id, config(medium), &network, log).await?;
 
@@ -235,7 +142,7 @@ impl OpenNodes {
                 members.push(member);
             }
 
-            found_cluster(&members[0]).await?;
+            bootstrap_cluster(&members[0]).await?;
             Result::<_>::Ok(members)
         })?;
         Ok(Self { leader: members[0].clone(), network, _runtime: runtime })

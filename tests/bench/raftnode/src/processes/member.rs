@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use oarlock_bench_harness::Result;
 use oarlock_bench_harness::data::Noise;
+use oarlock_raftnode::NodeBuilder;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::Cluster;
+use oarlock_raftnode::storage::{WalOptions, WriteMode};
 use oarlock_raftnode::transport::{Identity, TcpOptions, TcpTransport};
-use oarlock_raftnode::{NodeBuilder, WalOptions, WriteMode};
 use oarlock_wal::Wal;
 use serde::Serialize;
 use tokio::runtime::Runtime;
@@ -34,7 +35,8 @@ pub(crate) fn serve(dir: &Path) -> Result<()> {
     let callers = runtime("callers", 1)?;
     let slower_syncs = start.slower_syncs;
     if let Contender::Openraft(tuning) = start.contender {
-        let wal = oarlock_wal::Options::new().vfs(Arc::new(disk.clone())).create(dir, b"bench")?;
+        let options = oarlock_wal::Options::new().vfs(Arc::new(disk.clone())).maintainer(false);
+        let wal = options.create(dir, b"bench")?;
         wal.prepare()?;
         let open = OpenMember::start(tuning, start.place, &start.ports, listener, wal.clone())?;
         let callers = if tuning.has_callers_apart { &callers } else { &open.runtime };

@@ -16,7 +16,7 @@ use oarlock_bench_harness::turns::summary;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::nodes::PATIENCE;
+use crate::nodes::WAIT_TIMEOUT;
 use crate::open::Tuning;
 pub(crate) use member::serve;
 
@@ -221,7 +221,7 @@ impl Processes {
             if states.iter().any(|state| state.leads) {
                 return Ok(states);
             }
-            if Instant::now() > *deadline.get_or_insert(Instant::now() + PATIENCE) {
+            if Instant::now() > *deadline.get_or_insert(Instant::now() + WAIT_TIMEOUT) {
                 return Err("no member leads".into());
             }
             std::thread::sleep(Duration::from_millis(20));

@@ -6,7 +6,7 @@ use oarlock_bench_harness::report::{Report, Row, Unit};
 use oarlock_bench_harness::turns::{Turn, summary, take_turns, timed};
 use oarlock_bench_harness::work::{Setting, Work};
 use oarlock_bench_harness::{Error, Result};
-use oarlock_wal::{Batch, Entry, Maintainer, Options};
+use oarlock_wal::{Batch, Entry, Options};
 
 use super::LEN;
 use crate::nodes::{alone_on_disk, without_snapshots};
@@ -47,7 +47,6 @@ fn measure(setting: &Setting<'_>, name: &'static str, in_flight: usize) -> Resul
     let noise = Noise::new();
     let mut file = Written::create(&setting.dir.join(BASELINE), 64 << 20)?;
     let log = Options::new().create(setting.dir.join(LOG), b"bench")?;
-    let _maintainer = Maintainer::spawn(&log)?;
     log.prepare()?;
     let node = alone_on_disk(without_snapshots(), &setting.dir.join(OURS))?;
     let caller = Caller { noise: &noise, len: LEN, in_flight };

@@ -11,7 +11,7 @@ use oarlock_bench_harness::{Error, Result};
 use super::LEN;
 use crate::disk::Disk;
 use crate::looped::LoopedNodes;
-use crate::nodes::{Nodes, PATIENCE, without_snapshots};
+use crate::nodes::{Nodes, WAIT_TIMEOUT, without_snapshots};
 use crate::service::{Caller, Service};
 use crate::watched::Heartbeats;
 
@@ -90,7 +90,7 @@ pub(super) const HAND_OVER: Work = Work {
             usual.push(median(slow)?);
             nodes.disks[slow].delay(DELAY);
             let begun = Instant::now();
-            while nodes.leader().unwrap_or(slow) == slow && begun.elapsed() < PATIENCE {
+            while nodes.leader().unwrap_or(slow) == slow && begun.elapsed() < WAIT_TIMEOUT {
                 let _ = write(slow); // refused while the leadership is being transferred
             }
             until.push(begun.elapsed().as_nanos() as f64);

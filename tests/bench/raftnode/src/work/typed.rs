@@ -12,7 +12,7 @@ use oarlock_service::{Node, Service};
 use serde::{Deserialize, Serialize};
 
 use super::LEN;
-use crate::nodes::{Nodes, PATIENCE, founders};
+use crate::nodes::{Nodes, WAIT_TIMEOUT, founders};
 use crate::tasks::{Tasks, Writer, runtime};
 
 const RAFTNODE: &str = "oarlock-raftnode";
@@ -70,6 +70,6 @@ pub(super) fn start(dir: &Path) -> Result<Vec<Node<Counter>>> {
 }
 
 pub(super) fn leader(services: &[Node<Counter>]) -> Result<&Node<Counter>> {
-    let leader = services[0].handle().until_leader(PATIENCE).wait()?;
+    let leader = services[0].handle().until_leader(WAIT_TIMEOUT).wait()?;
     Ok(services.iter().find(|node| node.handle().id() == leader).ok_or("an unknown leader")?)
 }

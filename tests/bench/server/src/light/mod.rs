@@ -11,7 +11,7 @@ use connection::Connection;
 use mio::{Events, Interest, Poll, Token};
 
 /// No call takes longer than this.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Clients that share connections evenly. Each one waits for its answer before it calls again.
 pub(crate) struct LightClients {
@@ -59,7 +59,7 @@ impl LightClients {
         let mut events = Events::with_capacity(self.connections.len());
         let (mut buffer, mut answers, mut latencies) = (vec![0; 64 << 10], Vec::new(), Vec::new());
         while latencies.len() < begun {
-            match self.poll.poll(&mut events, Some(PATIENCE)) {
+            match self.poll.poll(&mut events, Some(WAIT_TIMEOUT)) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Ok(()) if events.is_empty() => return Err(ErrorKind::TimedOut.into()),
                 polled => polled?,

@@ -20,7 +20,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(40);
 /// The calls of each client in one turn.
 const CALLS: usize = 3;
 /// A turn that takes longer has lost an answer or an event.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const ONE_KEY: Data = Data { keys: 1, ..TINY };
 
 #[derive(Clone, Copy)]
@@ -58,7 +58,7 @@ pub(super) const DISTANT: Work = Work {
                     by_turns(&mut clusters, setting.args.budget(5), |members, samples| {
                         let turn = turn(kind, clients, &members[0], &members[at]);
                         samples.extend(block_on(async {
-                            tokio::time::timeout(PATIENCE, turn).await
+                            tokio::time::timeout(WAIT_TIMEOUT, turn).await
                         })??);
                         Ok(())
                     })?;

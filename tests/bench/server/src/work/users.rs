@@ -31,7 +31,7 @@ const TURN: Duration = Duration::from_millis(200);
 const FLOODED_TURN: Duration = Duration::from_secs(1);
 /// Time for a flood to fill the server's queue, and for its last hashes to end.
 const SETTLING: Duration = Duration::from_millis(200);
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 const NONE: &str = "no users";
 const SIMPLE: &str = "simple";
@@ -107,7 +107,7 @@ pub(super) fn user(number: usize) -> String {
 
 /// Adds users who may read and write all keys, and enables them. Returns the tokens of at most [`CLIENTS`] of them.
 pub(super) fn enable(url: &str, users: usize) -> Result<Vec<String>> {
-    let connect = || oarlock_tests::Client::new(url, PATIENCE).map_err(failed);
+    let connect = || oarlock_tests::Client::new(url, WAIT_TIMEOUT).map_err(failed);
     let ranges = &ranges(if users == 1 { 1 } else { RANGES });
     thread::scope(|scope| {
         let add = |first: usize| {

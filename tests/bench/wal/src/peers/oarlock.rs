@@ -18,24 +18,25 @@ pub(crate) struct Oarlock {
     staged: Vec<Entry>,
 }
 
+/// The log gets its thread only in the rows that ask for one.
+fn options() -> Options {
+    Options::new().maintainer(false)
+}
+
 impl Oarlock {
     /// A log whose segments grow up to `segment_size`.
     pub(crate) fn create(dir: &Path, segment_size: u64) -> Result<Self> {
-        let log = Options::new().segment_size(segment_size).create(dir.join("wal"), b"bench")?;
+        let log = options().segment_size(segment_size).create(dir.join("wal"), b"bench")?;
         Ok(Self { log, maintainer: None, staged: Vec::new() })
     }
 
     pub(crate) fn open(dir: &Path) -> Result<Self> {
-        Ok(Self {
-            log: Options::new().open(dir.join("wal"))?,
-            maintainer: None,
-            staged: Vec::new(),
-        })
+        Ok(Self { log: options().open(dir.join("wal"))?, maintainer: None, staged: Vec::new() })
     }
 
     /// Opens the log and checks every byte of it.
     pub(crate) fn verify(dir: &Path) -> Result<Wal> {
-        Ok(Options::new().verify(true).open(dir.join("wal"))?)
+        Ok(options().verify(true).open(dir.join("wal"))?)
     }
 
     /// Fills the first segments, which are smaller, and prepares the next ones. It writes metadata, so that the log

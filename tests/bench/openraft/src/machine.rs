@@ -9,19 +9,36 @@ use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMe
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 
-use super::Types;
+use crate::{Request, Types};
 
 type Meta = SnapshotMetaOf<Types>;
 type Snapshot = SnapshotOf<Types, ()>;
 
-#[derive(Clone, Default)]
-pub(crate) struct Machine {
+/// What a state machine does with its entries. `()` does nothing.
+pub trait Effect: Clone + Send + Sync + 'static {
+    fn write(&self, _data: &[u8]) {}
+
+    /// All entries up to `index` are applied.
+    fn reach(&self, _index: u64) {}
+}
+
+impl Effect for () {}
+
+#[derive(Clone)]
+pub struct Machine<E> {
+    effect: E,
     applied: Meta,
     /// Shared with the clones that build snapshots.
     snapshot: Arc<Mutex<Option<Meta>>>,
 }
 
-impl RaftSnapshotBuilder<Types> for Machine {
+impl<E> Machine<E> {
+    pub fn new(effect: E) -> Self {
+        Self { effect, applied: Meta::default(), snapshot: Arc::default() }
+    }
+}
+
+impl<E: Effect> RaftSnapshotBuilder<Types> for Machine<E> {
     type SnapshotData = ();
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
@@ -30,7 +47,7 @@ impl RaftSnapshotBuilder<Types> for Machine {
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl<E: Effect> RaftStateMachine<Types> for Machine<E> {
     type SnapshotData = ();
     type SnapshotBuilder = Self;
 
@@ -46,14 +63,19 @@ impl RaftStateMachine<Types> for Machine {
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             self.applied.last_log_id = Some(entry.log_id);
-            if let EntryPayload::Membership(members) = entry.payload {
-                self.applied.last_membership =
-                    StoredMembershipOf::<Types>::new(Some(entry.log_id), members);
+            match entry.payload {
+                EntryPayload::Normal(Request(Some(data))) => self.effect.write(&data),
+                EntryPayload::Membership(members) => {
+                    self.applied.last_membership =
+                        StoredMembershipOf::<Types>::new(Some(entry.log_id), members);
+                }
+                _ => {}
             }
             if let Some(responder) = responder {
                 responder.send(());
             }
         }
+        self.effect.reach(self.applied.last_log_id.map_or(0, |id| id.index));
         Ok(())
     }
 
