@@ -8,7 +8,7 @@ use oarlock_service::raftnode::transport::TcpOptions;
 use oarlock_service::raftnode::{Levels, SetupError};
 use oarlock_service::{Error, Node, Setup};
 
-use crate::support::{BOUND, Sites, Tally, fails, impatient, started, total, wait_for};
+use crate::support::{BOUND, Sites, Tally, demote, fails, impatient, started, total, wait_for};
 
 /// Long enough for several rounds of questions, in which a start that must fail could succeed.
 pub(crate) fn brief(setup: Setup<Tally>) -> Setup<Tally> {
@@ -278,7 +278,7 @@ fn a_replacement_respects_the_limit_of_learners_and_keeps_a_learner_one() {
         |site| sites.at::<Tally>(site).config(|it| it.max_learners(1)).replace_if_lost();
     let mut nodes = start_all(&sites, 4, replacing);
     let learner = nodes[3].handle().id();
-    nodes[0].handle().demote(learner).wait().expect("it is demoted");
+    demote(&nodes[0], learner);
     drop(nodes.pop());
     sites.wipe(3);
     let new = started(replacing(3).start(&sites.urls));

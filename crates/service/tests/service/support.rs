@@ -97,6 +97,19 @@ pub(crate) fn leader<S: Service>(nodes: &[Node<S>]) -> usize {
     })
 }
 
+/// Makes a voter a learner. A leader first hands over, which is refused if a slow disk holds up its successor.
+pub(crate) fn demote<S: Service>(through: &Node<S>, id: u64) {
+    let handle = through.handle();
+    wait_for("the demotion", || {
+        let result = handle.demote(id).wait();
+        let is_learner = handle.cluster().learners().any(|learner| learner.id == id);
+        if let Err(error) = result {
+            assert!(is_learner || error.may_retry(), "{error}");
+        }
+        is_learner.then_some(())
+    });
+}
+
 /// Waits for an event. Those that describe the present count too.
 pub(crate) fn event<S: Service>(
     node: &Node<S>,
