@@ -101,7 +101,7 @@ impl Revocations {
                     "{}: the revocation list of {:?} fits no trusted CA, and counts only for a CA of this name or with \
                      its key: check that it is the right list, unless it is that of an intermediate CA",
                     path.display(),
-                    list.issuer.shown
+                    list.issuer.shown()
                 );
             }
             lists.push(list);
@@ -222,17 +222,22 @@ fn magnitude(serial: AnyRef<'_>) -> &[u8] {
 #[derive(Debug)]
 struct CanonicalName {
     parts: BTreeSet<(Option<ObjectIdentifier>, Vec<u8>)>,
-    shown: String,
+    /// `None` if it cannot be read.
+    original: Option<Name>,
 }
 
 impl CanonicalName {
     fn new(der: AnyRef<'_>) -> Self {
         let Ok(name) = der.decode_as::<Name>() else {
             let parts = [(None, der.value().to_vec())].into();
-            return Self { parts, shown: "an unreadable name".to_owned() };
+            return Self { parts, original: None };
         };
         let parts = name.iter().map(|part| (Some(part.oid), canonical_value(&part.value)));
-        Self { parts: parts.collect(), shown: name.to_string() }
+        Self { parts: parts.collect(), original: Some(name) }
+    }
+
+    fn shown(&self) -> String {
+        self.original.as_ref().map_or_else(|| "an unreadable name".to_owned(), Name::to_string)
     }
 }
 
