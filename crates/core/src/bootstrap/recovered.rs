@@ -181,11 +181,7 @@ impl Recovered {
     #[doc(hidden)]
     #[must_use]
     pub fn known_directory_ids(&self) -> BTreeMap<u64, u64> {
-        self.directory_ids
-            .clone()
-            .into_iter()
-            .chain(self.ids.directory_ids.iter().copied())
-            .collect()
+        self.ids.directory_ids_after(&self.directory_ids)
     }
 
     /// The members with the latest URLs that are known before the replay (M8). A joiner's contacts are newer than its

@@ -40,11 +40,7 @@ impl Core {
     #[doc(hidden)]
     #[must_use]
     pub fn known_directory_ids(&self) -> BTreeMap<u64, u64> {
-        self.directory_ids
-            .clone()
-            .into_iter()
-            .chain(self.ids.directory_ids.iter().copied())
-            .collect()
+        self.ids.directory_ids_after(&self.directory_ids)
     }
 
     /// The [known](Self::known_directory_ids) data directory ids whose entries are not applied yet.

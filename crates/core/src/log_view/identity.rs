@@ -1,5 +1,7 @@
 //! The history ids and the data directory ids in a log, committed or not.
 
+use std::collections::BTreeMap;
+
 use oarlock_membership::History;
 use oarlock_wire::history;
 use raft::eraftpb::Entry;
@@ -18,6 +20,11 @@ pub(crate) struct LoggedIds {
 }
 
 impl LoggedIds {
+    /// The data directory ids in the whole log, by member, given those that are `applied`.
+    pub(crate) fn directory_ids_after(&self, applied: &BTreeMap<u64, u64>) -> BTreeMap<u64, u64> {
+        applied.clone().into_iter().chain(self.directory_ids.iter().copied()).collect()
+    }
+
     /// A snapshot with this history replaces the log.
     pub(crate) fn install(&mut self, history: Option<History>) {
         self.histories = history.into_iter().collect();
