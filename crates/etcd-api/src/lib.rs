@@ -48,4 +48,6 @@ mod users;
 pub use users::{Jwt, JwtError, TokenKind, Tokens, UsersConfig, changes_users};
 
 mod version;
+#[cfg(test)]
+mod wait;
 pub use version::API_VERSION;

@@ -17,13 +17,12 @@ use oarlock_raftnode::{
 use oarlock_transport::MemNetwork;
 use oarlock_wal::testing::SimDisk;
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::*;
+use crate::wait::{BOUND, wait_until};
 use crate::{KvMachine, replica::own_command};
 
-/// The timeout for steps that should be immediate. It allows for a heavily loaded machine.
-const BOUND: Duration = Duration::from_secs(20);
 /// How long a test waits for an answer that must not come.
 const SILENCE: Duration = Duration::from_millis(300);
 const LEARNER: u64 = 7;
@@ -57,15 +56,6 @@ fn start(network: &MemNetwork, disk: &SimDisk, how: &Boot) -> Node {
     Node::new(parts, Arc::new(ClientCounts::new(false))).0
 }
 
-async fn until(what: &str, is_so: impl AsyncFn() -> bool) {
-    let wait = async {
-        while !is_so().await {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(BOUND, wait).await.expect(what);
-}
-
 /// A cluster of one.
 struct Sole {
     node: Node,
@@ -83,8 +73,8 @@ impl Sole {
         let (network, disk) = (MemNetwork::new(1), SimDisk::new());
         let node = start(&network, &disk, &Boot::New { id, cluster });
 
-        until("a leader", async || node.is_state_current()).await;
-        node.need_machine_level(crate::MAX_LEVEL).await.expect("the level rises");
+        wait_until("a leader", async || node.is_state_current()).await;
+        node.need_machine_level(crate::MAX_LEVEL).await.expect("the level is upgraded");
         node.propose(put()).await.expect("applied");
         let term = node.handle().confirm_leadership().await.expect("it leads");
         Self { node, network, disk, term }
@@ -158,14 +148,14 @@ async fn only_a_member_without_learners_confirms_itself() {
         let _held = hold_node_thread(&sole.node);
         timeout(SILENCE, sole.node.confirm_leadership()).await == Ok(Ok(sole.term))
     };
-    until("a confirmation without the node's thread", confirms_itself).await;
+    wait_until("a confirmation without the node's thread", confirms_itself).await;
 
     sole.add_learner().await;
     let held = hold_node_thread(&sole.node);
     sole.assert_confirmation_waits("a learner", || drop(held)).await;
 
     sole.node.change_members(Change::Remove(LEARNER)).await.expect("removed");
-    until("a confirmation after the learner's removal", confirms_itself).await;
+    wait_until("a confirmation after the learner's removal", confirms_itself).await;
 }
 
 #[tokio::test]
@@ -175,7 +165,7 @@ async fn after_a_promotion_a_leader_needs_the_new_voter_to_confirm_it() {
     let cluster = Cluster::clone(&sole.node.cluster());
     let other = start(&sole.network, &SimDisk::new(), &Boot::Join { id: LEARNER, cluster });
     let promote = async || sole.node.change_members(Change::Promote(LEARNER)).await.is_ok();
-    until("the promotion", promote).await;
+    wait_until("the promotion", promote).await;
 
     sole.network.isolate(LEARNER);
     let alone = timeout(SILENCE, sole.node.confirm_leadership()).await;
@@ -183,8 +173,10 @@ async fn after_a_promotion_a_leader_needs_the_new_voter_to_confirm_it() {
 
     sole.network.heal();
     let is_confirmed = async |node: &Node| node.confirm_leadership().await.is_ok();
-    until("a confirmation", async || is_confirmed(&sole.node).await || is_confirmed(&other).await)
-        .await;
+    wait_until("a confirmation", async || {
+        is_confirmed(&sole.node).await || is_confirmed(&other).await
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -192,7 +184,7 @@ async fn a_sole_member_with_a_stalled_disk_does_not_confirm_itself() {
     let sole = Sole::start().await;
     let syncs = sole.disk.hold_syncs();
     let write = sole.node.handle().propose(put());
-    until("the stall is noticed", async || sole.node.handle().stats().disk_stalls > 0).await;
+    wait_until("the stall is noticed", async || sole.node.handle().stats().disk_stalls > 0).await;
 
     assert_eq!(sole.node.problems().await, ["oarlock: the disk has stalled"]);
     sole.assert_confirmation_waits("a stalled disk", || drop(syncs)).await;
@@ -210,9 +202,9 @@ async fn a_sole_member_confirms_itself_only_after_it_has_applied_what_is_committ
     let handle = sole.node.handle();
     let before = handle.stats().proposals;
     let _write = handle.propose(put());
-    until("the proposal", async || handle.stats().proposals > before).await;
+    wait_until("the proposal", async || handle.stats().proposals > before).await;
     let last_index = handle.request_status().await.expect("it runs").last_index;
-    until("the commit", async || handle.vitals().commit >= last_index).await;
+    wait_until("the commit", async || handle.vitals().commit >= last_index).await;
 
     sole.assert_confirmation_waits("a slow apply", || drop(closed)).await;
     assert!(handle.vitals().applied >= last_index, "{:?}", handle.vitals());
@@ -238,6 +230,6 @@ fn a_status_takes_no_thread_that_may_block() {
         let _occupied = tokio::task::spawn_blocking(move || gate.pass());
 
         // On a busy machine, some calls do fall back on that thread.
-        until("a status", async || timeout(SILENCE, sole.node.status()).await.is_ok()).await;
+        wait_until("a status", async || timeout(SILENCE, sole.node.status()).await.is_ok()).await;
     });
 }

@@ -486,6 +486,7 @@ async fn clients_can_insist_on_a_leader() {
 async fn what_is_not_served_says_so_in_a_sentence() {
     let served = Served::start(LIMITS).await;
     let unimplemented = |path, sentence| (path, Code::Unimplemented, sentence);
+
     for (path, code, sentence) in [
         (
             "/etcdserverpb.Auth/Authenticate",
@@ -502,6 +503,7 @@ async fn what_is_not_served_says_so_in_a_sentence() {
         client.ready().await.expect("connected");
         let codec = tonic_prost::ProstCodec::<StatusRequest, StatusRequest>::default();
         let path_and_query = axum::http::uri::PathAndQuery::from_static(path);
+
         let answer = client.unary(Request::new(StatusRequest {}), path_and_query, codec).await;
         assert_status(answer, code, sentence);
     }

@@ -226,12 +226,7 @@ async fn answers_that_nobody_reads_are_bounded_and_give_way() {
             silent.push((client.clone(), ask(&client, "/large").await));
         }
     }
-    let full = async {
-        while BUILT.load(Ordering::Relaxed) < 8 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    bounded("the room to fill", full).await;
+    until("the room to fill", async || BUILT.load(Ordering::Relaxed) >= 8).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
     // The room was full. A silent client may have been closed since.
     assert!(BUILT.load(Ordering::Relaxed) <= 8, "answers of 1 MiB in 8 MiB");
@@ -263,12 +258,7 @@ async fn a_server_that_sheds_keeps_only_the_clients_that_have_no_choice() {
     assert!(is_answered(&earlier).await);
 
     sheds.send_replace(true);
-    let is_sent_away = async {
-        while earlier.clone().ready().await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    bounded("GOAWAY", is_sent_away).await;
+    until("GOAWAY", async || earlier.clone().ready().await.is_err()).await;
     assert!(!hears_server().await, "a balancing client takes the connection for ready");
     assert!(is_answered(&connect(address).await).await);
     sheds.send_replace(false);

@@ -1,7 +1,5 @@
 //! An HTTP/1.1 client that sends exactly the bytes that a test gives it.
 
-use std::time::Duration;
-
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -9,9 +7,7 @@ use tokio::{
 };
 
 use crate::services::tests::Served;
-
-/// The timeout for steps that should be immediate. It allows for a heavily loaded machine.
-pub(crate) const BOUND: Duration = Duration::from_secs(20);
+use crate::wait::BOUND;
 
 /// An answer, whose body is text until it is [parsed](Answer::parsed).
 #[derive(Debug)]

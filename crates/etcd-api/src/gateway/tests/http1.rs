@@ -1,13 +1,9 @@
 //! What hand-written clients know from etcd's HTTP/1.
 
-use std::time::Duration;
-
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 
-use super::{
-    client::{BOUND, read},
-    *,
-};
+use super::{client::read, *};
+use crate::wait::wait_until;
 
 async fn connect(served: &Served, requests: &str) -> TcpStream {
     let mut stream = TcpStream::connect(served.address).await.expect("listens");
@@ -16,13 +12,8 @@ async fn connect(served: &Served, requests: &str) -> TcpStream {
 }
 
 async fn until_keys(served: &Served, count: u64) {
-    let wait = async {
-        while served.fake.kv().with(|store| store.size().keys) != count {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    let waited = tokio::time::timeout(BOUND, wait).await;
-    assert!(waited.is_ok(), "T6: the lock does not have {count} keys");
+    let keys = || served.fake.kv().with(|store| store.size().keys);
+    wait_until(&format!("T6: the lock does not have {count} keys"), async || keys() == count).await;
 }
 
 #[tokio::test]

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use super::{
-    client::{BOUND, Lines},
-    *,
-};
+use super::{client::Lines, *};
+use crate::wait::wait_until;
 
 const LOST: &str = "etcdserver: requested lease not found";
 
@@ -54,13 +52,7 @@ async fn closing_the_connection_ends_the_wait_for_a_lock() {
     let served = served().await;
     let keys = || served.fake.kv().with(|store| store.size().keys);
     let has_keys = async |count| {
-        let wait = async {
-            while keys() != count {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        let waited = tokio::time::timeout(BOUND, wait).await;
-        assert!(waited.is_ok(), "{count} keys are expected, not {}", keys());
+        wait_until(&format!("{count} keys are expected"), async || keys() == count).await;
     };
 
     let lock = in_base64(r#"{"name":"<l>"}"#);

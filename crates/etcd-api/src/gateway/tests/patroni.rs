@@ -9,6 +9,7 @@ const LEASE: i64 = 7_587_883_212_297_104_641;
 #[tokio::test]
 async fn the_cluster_is_found_and_read() {
     let served = served().await;
+
     check(
         &served,
         &[

@@ -177,7 +177,7 @@ async fn slow_requests_are_given_up() {
         stream.write_all(head.as_bytes()).await.expect("takes it");
         let warnings = TOO_SLOW.count();
         assert_eq!(post(&served, "kv/put", r#"{"key":"YQ=="}"#).await.status, 200);
-        let answer = tokio::time::timeout(super::client::BOUND, read(&mut stream))
+        let answer = tokio::time::timeout(crate::wait::BOUND, read(&mut stream))
             .await
             .expect("the server gives up")
             .parsed();

@@ -2,10 +2,8 @@
 
 use tonic::Code;
 
-use super::{
-    client::{BOUND, Lines},
-    *,
-};
+use super::{client::Lines, *};
+use crate::wait::wait_until;
 
 async fn put(served: &Served, key: &str, value: &str) {
     let body = in_base64(&format!(r#"{{"key":"<{key}>","value":"<{value}>"}}"#));
@@ -61,12 +59,8 @@ async fn a_watch_goes_on_after_its_request_until_the_client_is_gone() {
 
     assert!(served.fake.owners() > before);
     drop(lines);
-    let gone = async {
-        while served.fake.owners() > before {
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(BOUND, gone).await.expect("nothing is left of a client that is gone");
+    wait_until("nothing is left of a client that is gone", async || served.fake.owners() <= before)
+        .await;
 }
 
 #[tokio::test]

@@ -21,11 +21,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{
-    leases::{BOUND, at_level_1},
-    *,
-};
+use super::{leases::at_level_1, *};
 use crate::services::{Method, range_body::MAX_BUFFERED_BYTES};
+use crate::wait::{BOUND, wait_until};
 
 pub(super) const ROOMY: RequestLimits =
     RequestLimits { max_request_bytes: 1 << 20, quota_bytes: None, ..LIMITS };
@@ -221,12 +219,7 @@ async fn a_read_begins_its_round_while_earlier_ones_are_open() {
     let mut answers = Vec::new();
     for count in 1..=5 {
         answers.push(connection.call(Method::Range, &get("k")));
-        let begun = async {
-            while rounds(&served) < count {
-                sleep(Duration::from_millis(1)).await;
-            }
-        };
-        timeout(BOUND, begun).await.expect("O56: it waits for an earlier round");
+        wait_until("O56: it waits for an earlier round", async || rounds(&served) >= count).await;
     }
     drop(round);
     all_succeed(answers).await;

@@ -8,6 +8,7 @@ use oarlock_raftnode::status::Difference;
 
 use super::*;
 use crate::tasks::corruption::raise_alarms;
+use crate::wait::wait_until;
 
 /// The result of the last comparison, and how often the task has polled it.
 #[derive(Clone, Default)]
@@ -23,9 +24,7 @@ impl Found {
     /// Waits until the task has polled the result, and acted on it.
     async fn seen(&self) {
         let asked = self.0.lock().1;
-        while self.0.lock().1 < asked + 4 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        wait_until("the task polls", async || self.0.lock().1 >= asked + 4).await;
     }
 }
 

@@ -2,9 +2,9 @@
 
 use super::{
     batches::{Connection, ROOMY, code, framed},
-    leases::BOUND,
     *,
 };
+use crate::wait::BOUND;
 use crate::{gateway::tests::client::request, services::Method};
 
 #[tokio::test]

@@ -7,10 +7,8 @@ use oarlock_etcd_proto::v3electionpb::{
 use tokio::time::timeout;
 use tonic::Streaming;
 
-use super::{
-    leases::{BOUND, at_level_1},
-    *,
-};
+use super::{leases::at_level_1, *};
+use crate::wait::BOUND;
 
 impl Served {
     fn elections(&self) -> ElectionClient<Channel> {

@@ -13,10 +13,7 @@ use tokio::{sync::mpsc, time::timeout};
 use tonic::{Streaming, codegen::tokio_stream::wrappers::ReceiverStream};
 
 use super::{fake::LEASE_CLOCK, *};
-
-/// The timeout for steps that should be immediate. It allows for a heavily loaded machine.
-pub(super) const BOUND: Duration =
-    Duration::from_secs(if option_env!("OARLOCK_PLANTED").is_some() { 4 } else { 20 });
+use crate::wait::{BOUND, wait_until};
 
 pub(super) async fn at_level_1() -> Served {
     with(RequestLimits { quota_bytes: None, ..LIMITS }).await
@@ -49,31 +46,24 @@ impl Served {
 
     /// Lets the leases age, once the leader has begun to time them.
     pub(super) async fn age_leases(&self, time: Duration) {
-        let begun = async {
-            while !self.fake.leases().has_begun(self.fake.vitals().term) {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        timeout(BOUND, begun).await.expect("the leader times its leases");
+        wait_until("the leader times its leases", async || {
+            self.fake.leases().has_begun(self.fake.vitals().term)
+        })
+        .await;
         LEASE_CLOCK.set(LEASE_CLOCK.get() + time);
     }
 
     async fn wait_for_revocation(&self) {
         let has_begun = |_: &Store| self.fake.0.revoking.load(Ordering::Relaxed) > 0;
-        self.wait_until("a revocation begins", has_begun).await;
+        self.until_store("a revocation begins", has_begun).await;
     }
 
     fn revision(&self) -> i64 {
         self.fake.kv().with(Store::revision)
     }
 
-    async fn wait_until(&self, what: &str, is_so: impl Fn(&Store) -> bool) {
-        let wait = async {
-            while !self.fake.kv().with(&is_so) {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        timeout(BOUND, wait).await.expect(what);
+    async fn until_store(&self, what: &str, is_so: impl Fn(&Store) -> bool) {
+        wait_until(what, async || self.fake.kv().with(&is_so)).await;
     }
 }
 
@@ -149,7 +139,7 @@ async fn a_lease_ends_unless_it_is_kept_alive() {
         served.age_leases(Duration::from_secs(1)).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    served.wait_until("two leases end", |store| store.lease_count() == 1).await;
+    served.until_store("two leases end", |store| store.lease_count() == 1).await;
     assert_eq!(served.revision(), 6, "T5: each lease ends in a revision of its own");
     assert_eq!(renewals.renew(2).await, 0);
 
@@ -235,7 +225,7 @@ async fn a_new_term_gives_leases_their_full_length() {
     tokio::time::sleep(Duration::from_millis(500)).await; // time for a wrong revocation
     assert_eq!(served.fake.kv().with(Store::lease_count), 1, "T2: it had its full length");
     served.age_leases(Duration::from_secs(2)).await;
-    served.wait_until("the lease ends", |store| store.lease_count() == 0).await;
+    served.until_store("the lease ends", |store| store.lease_count() == 0).await;
 }
 
 /// A deposed leader finds a lease expired by its own clock, and its revocation reaches the next leader's log.
@@ -309,17 +299,12 @@ async fn many_leases_that_end_together_let_writes_pass() {
 
     served.fake.lead(TERM + 1); // finds them in the store
     let under_way = || served.fake.0.revoking.load(Ordering::Relaxed);
-    let begin = async {
-        while under_way() == 0 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(BOUND, begin).await.expect("revocations begin");
+    wait_until("revocations begin", async || under_way() > 0).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
     served.kv().put(put("k", "v")).await.expect("served");
     assert_eq!(under_way(), 4000, "T5: revocations under way at once");
     drop(held);
-    served.wait_until("all leases end", |store| store.lease_count() == 0).await;
+    served.until_store("all leases end", |store| store.lease_count() == 0).await;
 }
 
 #[tokio::test]
@@ -389,7 +374,7 @@ async fn a_lease_does_not_end_while_its_renewal_waits_for_a_slow_apply() {
 
     let before = rounds();
     renewals.requests.send(LeaseKeepAliveRequest { id: 1 }).await.expect("the stream is open");
-    served.wait_until("a round begins", |_| rounds() > before).await;
+    served.until_store("a round begins", |_| rounds() > before).await;
     renewals.requests.send(LeaseKeepAliveRequest { id: 2 }).await.expect("the stream is open");
     served.age_leases(Duration::from_millis(1500)).await;
     tokio::time::sleep(Duration::from_millis(1500)).await;
@@ -401,5 +386,5 @@ async fn a_lease_does_not_end_while_its_renewal_waits_for_a_slow_apply() {
         let answer = answer.expect("no error").expect("one answer for each request");
         assert_eq!((answer.id, answer.ttl), (id, 1), "T7");
     }
-    served.wait_until("the lease that nobody renews ends", |store| store.lease(3).is_none()).await;
+    served.until_store("the lease that nobody renews ends", |store| store.lease(3).is_none()).await;
 }

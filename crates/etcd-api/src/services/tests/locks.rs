@@ -6,10 +6,8 @@ use oarlock_etcd_proto::{
 };
 use tokio::{task::JoinHandle, time::timeout};
 
-use super::{
-    leases::{BOUND, at_level_1},
-    *,
-};
+use super::{leases::at_level_1, *};
+use crate::wait::{BOUND, wait_until};
 
 type Waiting = JoinHandle<Result<LockResponse, Status>>;
 
@@ -39,14 +37,8 @@ impl Served {
     }
 
     async fn has_waiters(&self, count: u64) {
-        let wait = async {
-            while self.waiters() != count {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        timeout(BOUND, wait).await.unwrap_or_else(|_| {
-            panic!("{count} keys, not {}: a waiter that has gone stays", self.waiters())
-        });
+        let what = format!("not {count} keys: a waiter that has gone stays");
+        wait_until(&what, async || self.waiters() == count).await;
     }
 }
 
@@ -103,13 +95,7 @@ async fn a_waiter_that_is_removed_late_takes_no_lock_away() {
     let second = served.queue(2).await;
     served.fake.fail(Error::NoLeader);
     second.abort();
-    let tried = async {
-        while served.fake.0.failure.lock().is_some() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-
-    timeout(BOUND, tried).await.expect("its key is to be deleted");
+    wait_until("its key is to be deleted", async || served.fake.0.failure.lock().is_none()).await;
     served.locks().unlock(UnlockRequest { key: held.key }).await.expect("served");
     assert_eq!(served.lock("l", 2).await.expect("its turn").key, "l/2");
     tokio::time::sleep(Duration::from_secs(1)).await;

@@ -9,9 +9,10 @@ use tokio::time::timeout;
 
 use super::{
     batches::{Connection, ROOMY, code, framed},
-    leases::{BOUND, at_level_1},
+    leases::at_level_1,
     *,
 };
+use crate::wait::BOUND;
 use crate::{
     gateway::tests::client::{post, request},
     services::Method,

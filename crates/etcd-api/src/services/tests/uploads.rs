@@ -5,32 +5,22 @@ use oarlock_etcd_proto::etcdserverpb::{
     AuthenticateRequest, LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest,
 };
 use oarlock_kv::{Level, pb::watch_request::RequestUnion};
-use tokio::{
-    io::AsyncWriteExt,
-    net::TcpStream,
-    time::{sleep, timeout},
-};
+use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
 
 use super::{
     batches::{Connection, ROOMY, code, framed},
-    leases::BOUND,
     protocol::gzipped,
     *,
 };
 use crate::services::Method;
+use crate::wait::{BOUND, wait_until};
 
 const GRPC: &str = "application/grpc";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 async fn until_used(served: &Served, what: &str, is_so: impl Fn(usize) -> bool) {
-    let wait = async {
-        while !is_so(served.requests.used()) {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
-    let ended = timeout(BOUND, wait).await;
-    assert!(ended.is_ok(), "S6: {what}: {} bytes are counted", served.requests.used());
+    wait_until(&format!("S6: {what}"), async || is_so(served.requests.used())).await;
 }
 
 /// Sends `data`, and keeps the request open.
@@ -134,12 +124,10 @@ async fn stalled_uploads_stay_within_the_budget_and_keep_nobody_out() {
     assert_eq!(code(connection.call(Method::Put, &put("k", vec![0; 60_000]))).await, Code::Ok);
     let renewal = connection.send(KEEP_ALIVE, &[], framed(&LeaseKeepAliveRequest { id: 1 }));
     assert_eq!(code(renewal).await, Code::Ok);
-    let large_put = async {
-        while served.kv().put(put("k", vec![0; 1_000_000])).await.is_err() {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(BOUND, large_put).await.expect("S6: stalled uploads keep a healthy one out");
+    wait_until("S6: stalled uploads keep a healthy one out", async || {
+        served.kv().put(put("k", vec![0; 1_000_000])).await.is_ok()
+    })
+    .await;
 
     let (answer, mut first) = stalled.swap_remove(0);
     first.send_data(large.slice(large.len() - 1..), true).expect("the connection lives");

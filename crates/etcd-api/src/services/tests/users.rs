@@ -15,15 +15,15 @@ use oarlock_kv::{
     command::{Action, Entry},
     pb::{Grant, WatchCreateRequest, command, watch_request::RequestUnion},
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::codegen::tokio_stream::{self, StreamExt};
 
 use super::*;
+use crate::wait::wait_until;
 use crate::{replica::own_command, validation::Caller};
 
 const USER: &str = "user";
 const LEASE: i64 = 7;
-const BOUND: Duration = Duration::from_secs(30);
 const DENIED: &str = "etcdserver: permission denied";
 
 /// A member with enabled users, and the token of one that may read and write from `a` to `b`.
@@ -98,7 +98,7 @@ impl Guarded {
         let fake = &self.served.fake.0;
         let (held, before) = (fake.reading.lock().await, fake.reads.load(Ordering::Relaxed));
         let meanwhile = async {
-            until(|| fake.reads.load(Ordering::Relaxed) > before).await;
+            wait_until("a read", async || fake.reads.load(Ordering::Relaxed) > before).await;
             meanwhile.await;
             drop(held);
         };
@@ -110,15 +110,6 @@ impl Guarded {
             RangeRequest { key: key.into(), range_end: range_end.into(), ..Default::default() };
         self.served.fake.kv().range(&range).expect("the latest revision").kvs.len()
     }
-}
-
-async fn until(is_so: impl Fn() -> bool) {
-    let wait = async {
-        while !is_so() {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
-    timeout(BOUND, wait).await.expect("it never comes to that");
 }
 
 #[track_caller]
@@ -232,7 +223,7 @@ async fn the_leader_judges_a_renewal_that_a_follower_has_admitted() {
     let (held, before) =
         (leader.0.confirming.lock().await, leader.0.rounds.load(Ordering::Relaxed));
     let attach_another_key = async {
-        until(|| leader.0.rounds.load(Ordering::Relaxed) > before).await;
+        wait_until("a round", async || leader.0.rounds.load(Ordering::Relaxed) > before).await;
         guarded.put("z", LEASE).await;
         drop(held);
     };
@@ -270,9 +261,9 @@ async fn a_waiter_whose_right_is_revoked_leaves_the_queue() {
     let mut client = LockClient::new(guarded.served.channel.clone());
     let lock = client.lock(guarded.request(LockRequest { name: "a".into(), lease: LEASE }));
     let revoke = async {
-        until(|| guarded.keys_below("a/", "a0") == 2).await;
+        wait_until("the keys of the lock", async || guarded.keys_below("a/", "a0") == 2).await;
         guarded.revoke().await;
     };
     assert_denied(tokio::join!(lock, revoke).0, "U5");
-    until(|| guarded.keys_below("a/", "a0") == 1).await;
+    wait_until("the keys of the lock", async || guarded.keys_below("a/", "a0") == 1).await;
 }

@@ -1,14 +1,13 @@
 //! No method and no path bypasses the validation. The methods are those of the services' descriptors.
 
 use oarlock_etcd_proto::schema::{self, METHODS};
-use tokio::time::{sleep, timeout};
 
 use super::{
     batches::{Connection, ROOMY, framed},
-    leases::BOUND,
     protocol::gzipped,
     *,
 };
+use crate::wait::wait_until;
 use crate::{
     gateway::{paths::PATHS, tests::client::post},
     services::routes::RANGE_STREAM,
@@ -66,14 +65,10 @@ async fn every_method_is_admitted_with_its_caller_on_every_path() {
 
             // A stream is validated when it is opened, and so is its message.
             let expected = 1 + usize::from(method.streams_requests);
-            let validated = timeout(BOUND, async {
-                while seen.lock().len() < expected {
-                    sleep(Duration::from_millis(1)).await;
-                }
-            });
             let case = format!("{}, {path:?}", method.path);
+            let what = format!("{case}: not admitted");
             tokio::select! {
-                validated = validated => assert!(validated.is_ok(), "{case}: not admitted"),
+                () = wait_until(&what, async || seen.lock().len() >= expected) => {}
                 () = call(&served, &connection, method, path) => {}
             }
 

@@ -8,10 +8,7 @@ use tokio::{sync::mpsc, time::timeout};
 use tonic::{Streaming, codegen::tokio_stream::wrappers::ReceiverStream};
 
 use super::*;
-
-/// The timeout for steps that should be immediate. It allows for a heavily loaded machine.
-const BOUND: Duration =
-    Duration::from_secs(if option_env!("OARLOCK_PLANTED").is_some() { 3 } else { 20 });
+use crate::wait::{BOUND, wait_until};
 
 pub(super) struct Watcher {
     requests: mpsc::Sender<WatchRequest>,
@@ -78,12 +75,7 @@ async fn a_watch_goes_on_after_its_client_has_said_all_and_ends_with_it() {
 
     assert!(owners() > before);
     drop(watcher);
-    let gone = async {
-        while owners() > before {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(BOUND, gone).await.expect("nothing is left of a client that is gone");
+    wait_until("nothing is left of a client that is gone", async || owners() <= before).await;
 }
 
 #[tokio::test]
