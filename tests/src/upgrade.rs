@@ -1,12 +1,12 @@
 //! An upgrade, as an operator does it: member by member, while clients write.
 //!
-//! 1. The old members rise to the levels that their version reads. One gets the new version, goes back to the old
+//! 1. The old members reach the levels that their version reads. One gets the new version, goes back to the old
 //!    one, and gets the new one again.
 //! 2. It leads the other two, which are old. One of these is away for so long that it needs a snapshot, which the new
 //!    leader sends it.
-//! 3. The other two get the new version, one after the other. Only then do the levels rise, if it reads higher
+//! 3. The other two get the new version, one after the other. Only then are the levels upgraded, if it reads higher
 //!    ones. Until then, changes of users are refused with the name of the last old member.
-//! 4. If they have risen, the old version refuses to start on the data of a member. If not, all three go back to
+//! 4. After a level upgrade, the old version refuses to start on the data of a member. Without one, all three go back to
 //!    it, one by one, and are upgraded again.
 //! 5. Users are enabled, and the writers log in.
 //! 6. The members move to TLS, and get new certificates.

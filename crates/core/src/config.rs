@@ -406,8 +406,8 @@ impl Config {
 
     /// Caps the [levels](oarlock_wire::levels) that this member reports as readable.
     ///
-    /// A cluster's levels rise once every member reports that it reads the next ones. After that, the previous version
-    /// can no longer start on the data. Capping one member at the levels in force keeps a rollback possible for the
+    /// A cluster's levels are upgraded once every member reports that it reads the next ones. After that, the previous
+    /// version can no longer start on the data. Capping one member at the levels in force lets you roll back the
     /// whole cluster. In a new cluster, cap every founder: the others [may not wait](Self::wait_for_founders) for one
     /// that has never run. A cap below the levels in the member's log has no effect.
     ///

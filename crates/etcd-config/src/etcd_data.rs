@@ -260,6 +260,7 @@ mod tests {
             let file = tmp.path().join(file);
             fs::create_dir_all(file.parent().expect("not the root")).expect("made");
             fs::write(&file, "its data").expect("written");
+
             let data_dir = tmp.path().join(data_dir);
             let given = ["--data-dir", data_dir.to_str().expect("text")];
             let failure = check(&config(&given)).expect_err("refused");

@@ -56,6 +56,7 @@ mod tests {
     #[test]
     fn the_lowest_limit_of_a_group_and_those_above_it_counts_in_both_versions() {
         let unlimited = "9223372036854771712";
+
         for (groups, files, expected) in [
             ("0::/", &[("memory.max", "7")][..], Some(7)),
             ("0::/a/b:c", &[("a/memory.max", "8"), ("a/b:c/memory.max", "7")], Some(7)),
@@ -72,6 +73,7 @@ mod tests {
                 fs::create_dir_all(file.with_file_name("")).expect("made");
                 fs::write(file, format!("{limit}\n")).expect("written");
             }
+
             assert_eq!(lowest_limit(groups, root.path()), expected, "{groups}");
         }
     }

@@ -98,7 +98,7 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
         shared.is_upgrade.store(reached < S::VERSION, Ordering::Relaxed);
         shared.version_at_start.store(reached, Ordering::Relaxed);
     }
-    shared.versions.follow_library(Levels::ALL); // after a disaster, the level may never rise
+    shared.versions.follow_library(Levels::ALL); // after a disaster, the level may never be upgraded
     drop(shared);
 
     let replayed = replay(&log, &*log.snapshots(), machine, UncommittedTail::Keep);

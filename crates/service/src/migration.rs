@@ -112,8 +112,8 @@ impl Versions {
     /// fields that it has emptied. After an upgrade, the stored state is of this version, so that a program which is
     /// changed without a new version is caught (V2).
     pub(crate) fn take_wanted_snapshot<S: Service>(&self) -> bool {
-        let has_risen = self.level() >= S::VERSION && self.has_old_data.swap(false, Acquire);
-        self.wants_snapshot.swap(false, Acquire) || has_risen
+        let is_upgraded = self.level() >= S::VERSION && self.has_old_data.swap(false, Acquire);
+        self.wants_snapshot.swap(false, Acquire) || is_upgraded
     }
 
     /// The version of the first migration that has yet to run.

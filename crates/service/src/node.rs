@@ -192,8 +192,8 @@ impl<S: Service> Node<S> {
         })
     }
 
-    /// The [version](Service::VERSION) of the cluster, as far as this member has applied its log. It rises once all
-    /// members run a later version, and programs of a lower one then no longer start.
+    /// The [version](Service::VERSION) of the cluster, as far as this member has applied its log. It is upgraded once
+    /// all members run a later version, and programs of a lower one then no longer start.
     #[must_use]
     pub fn cluster_version(&self) -> u32 {
         self.handle().levels().machine

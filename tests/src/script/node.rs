@@ -193,9 +193,9 @@ fn on_event(node: &mut Node, trace: &mut Trace, event: Event) {
             }
             return trace.detail(id, || line);
         }
-        Event::SnapshotWanted(wish) => {
+        Event::SnapshotWanted(wanted) => {
             node.jobs.push_back(Job::Notice(SnapshotNotice::Wanted));
-            Some(format!("needs a snapshot for {}", wish.to))
+            Some(format!("needs a snapshot for {}", wanted.to))
         }
         Event::Quarantined(lost) => Some(format!(
             "goes into quarantine: its log ends at {}, it held {}",

@@ -48,6 +48,7 @@ fn must_refuse(cluster: &mut Cluster, segment: &Path, damaged: &[u8], what: &str
 fn one_flipped_bit_is_refused_with_file_and_offset() {
     scenario("bit-flip", |scratch| {
         let (mut cluster, segment, bytes, end) = closed_log(scratch)?;
+
         let seed = fastrand::u64(..);
         let mut rng = fastrand::Rng::with_seed(seed);
         for _ in 0..16 {
@@ -61,6 +62,7 @@ fn one_flipped_bit_is_refused_with_file_and_offset() {
                 &format!("seed {seed}: bit {bit} of byte {at}"),
             )?;
         }
+
         // With the original segment, the member serves every key.
         fs::write(&segment, &bytes)?;
         cluster.members[0].start()?;

@@ -104,7 +104,7 @@ fn a_new_cluster_takes_the_place_of_an_old_one_once_its_last_machine_is_replaced
             member.process()?.wait_for_log("not replaced yet", SOON)?;
         }
         for member in &cluster.members[..2] {
-            assert!(!member.flags.data_dir.exists(), "M1: founded beside the old cluster");
+            assert!(!member.flags.data_dir.exists(), "M1: bootstrapped beside the old cluster");
         }
 
         // The last member with the data takes the others neither for its peers nor for the true cluster.

@@ -269,6 +269,7 @@ fn a_copy_is_never_told_to_stop_the_real_members() {
         a.kill();
         b.kill();
         c.kill();
+
         let mut refuses = |cause: &str| -> Outcome {
             copy(&a.flags.data_dir, &drill.flags.data_dir)?;
             is_refused(with_flags(&mut drill, &[FORCE]), EX_CONFIG, "add --skip-rescue-check")?;
@@ -277,9 +278,11 @@ fn a_copy_is_never_told_to_stop_the_real_members() {
             assert!(last.contains(cause) && !last.contains("stop"), "M21: {last}");
             wipe(&mut drill)
         };
+
         let mute = TcpListener::bind(("127.0.0.1", b.flags.peer_port))?;
         refuses("cannot be asked")?;
         drop(mute);
+
         with_flags(c, &[FORCE]).start()?;
         refuses("has been rescued already")
     });

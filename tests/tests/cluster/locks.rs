@@ -26,10 +26,11 @@ fn a_lock_has_one_holder_whatever_happens_to_the_leader() {
     scenario("locks", |scratch| {
         let (mut cluster, network) = partitionable(scratch, &[])?;
         eventually("machine level 1", SOON, || {
-            let is_risen = |metric: f64| metric >= 1.0;
+            let is_upgraded = |metric: f64| metric >= 1.0;
             let mut levels = cluster.members.iter().map(|it| it.metric("oarlock_machine_level"));
-            levels.all(|level| level.is_ok_and(is_risen)).then_some(())
+            levels.all(|level| level.is_ok_and(is_upgraded)).then_some(())
         })?;
+
         let mut rng = fastrand::Rng::with_seed(7);
         let users = LockUsers::start(&cluster, 4, &mut rng);
         for fault in [Fault::Paused, Fault::Killed, Fault::CutOff, Fault::Replaced].repeat(2) {
@@ -39,6 +40,7 @@ fn a_lock_has_one_holder_whatever_happens_to_the_leader() {
                 (users.holds() >= before + 5).then_some(())
             })?;
         }
+
         let (holds, abandoned, contradictions) = users.judge();
         assert!(contradictions.is_empty(), "T6: {contradictions:#?}");
         assert!(abandoned > 0 && holds.len() >= 30, "{abandoned} of {}", holds.len());

@@ -11,12 +11,14 @@ fn a_voter_is_added_starts_and_catches_up() {
         for number in 0..50 {
             client.put(&format!("k/{number}"), "v")?;
         }
+
         let mut second = joiner(scratch, &cluster, "m2")?;
         let id = client.member_add(&second.flags.peer_url(), false)?;
         second.start()?;
         cluster.members.push(second);
         assert_eq!(cluster.client(1)?.count("k/")?, 50);
         assert_eq!(cluster.client(1)?.status()?.id, id);
+
         // Both are needed now.
         cluster.members[1].kill();
         client.put("alone", "x").expect_err("one of two is no majority");
@@ -32,6 +34,7 @@ fn a_learner_catches_up_is_promoted_and_counts() {
         let mut cluster = Cluster::start(scratch, 1)?;
         let client = cluster.client(0)?;
         client.put("k", "v")?;
+
         let mut second = joiner(scratch, &cluster, "m2")?;
         let id = client.member_add(&second.flags.peer_url(), true)?;
         client.member_promote(id).expect_err("it has not even started");
@@ -39,12 +42,14 @@ fn a_learner_catches_up_is_promoted_and_counts() {
         has_applied(&second.client()?, "k", "v")?;
         let listed = client.members()?;
         assert!(listed.iter().any(|member| member.id == id && member.is_learner), "{listed:?}");
+
         eventually("the promotion", SOON, || client.member_promote(id).ok())?;
         cluster.members.push(second);
         eventually("a vote", SOON, || {
             let listed = client.members().ok()?;
             listed.iter().all(|member| !member.is_learner && !member.name.is_empty()).then_some(())
         })?;
+
         cluster.members[1].kill();
         client.put("alone", "x").expect_err("its vote is needed");
         Ok(())
@@ -76,6 +81,7 @@ fn a_removed_member_learns_it_and_stops() {
         let gone = (leader + 1) % 3;
         let id = cluster.client(gone)?.status()?.id;
         let client = cluster.client(leader)?;
+
         accepted("the removal", || client.member_remove(id))?;
         let process = cluster.members[gone].process()?;
         assert_eq!(process.wait(SOON)?.code(), Some(EX_CONFIG));
@@ -83,6 +89,7 @@ fn a_removed_member_learns_it_and_stops() {
         assert!(log.contains("permanently removed"), "it says why:\n{log}");
         client.put("k", "v")?;
         assert_eq!(client.members()?.len(), 2);
+
         // After a restart the removed member ends in the same way, and causes no election.
         let term = client.status()?.term;
         let code = cluster.members[gone].spawn()?.wait(SOON)?.code();
@@ -117,6 +124,7 @@ fn etcdctl_adds_promotes_and_removes() {
         let endpoint = cluster.endpoints();
         let mut second = joiner(scratch, &cluster, "m2")?;
         let peers = format!("--peer-urls={}", second.flags.peer_url());
+
         let output = etcdctl(&program, &endpoint, &["member", "add", "m2", "--learner", &peers])?;
         assert!(
             output.contains("added to cluster")
@@ -124,12 +132,14 @@ fn etcdctl_adds_promotes_and_removes() {
             "{output}"
         );
         let id = output.split_whitespace().nth(1).unwrap_or_default().to_owned();
+
         second.spawn()?;
         eventually("the promotion", SOON, || {
             etcdctl(&program, &endpoint, &["member", "promote", &id]).ok()
         })?;
         let listed = etcdctl(&program, &endpoint, &["member", "list"])?;
         assert_eq!(listed.matches("started").count(), 2, "{listed}");
+
         etcdctl(&program, &endpoint, &["member", "remove", &id])?;
         assert_eq!(second.process()?.wait(SOON)?.code(), Some(EX_CONFIG));
         Ok(())

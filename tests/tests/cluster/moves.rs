@@ -20,12 +20,14 @@ fn a_cluster_serves_between_the_updates_of_all_urls_and_the_restarts() {
         let write_through_all = |cluster: &Cluster| {
             (0..3).try_for_each(|at| put_eventually(&cluster.client(at)?, "k", "v", SOON).map(drop))
         };
+
         // A member that has just started may not have connected to the other follower yet.
         for member in &cluster.members {
             let is_connected = || member.log_text().matches("established TCP").count() >= 2;
             eventually("both connections", SOON, || is_connected().then_some(()))?;
         }
         write_through_all(&cluster)?;
+
         let old_port = cluster.members[0].flags.peer_port;
         for member in &mut cluster.members {
             member.flags.peer_port = free_port()?;
@@ -33,6 +35,7 @@ fn a_cluster_serves_between_the_updates_of_all_urls_and_the_restarts() {
             let id = client.status()?.id;
             eventually("M8: an update", SOON, || client.member_update(id, &url).ok())?;
         }
+
         for at in 0..3 {
             write_through_all(&cluster)?;
             cluster.members[at].start()?;

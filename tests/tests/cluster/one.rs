@@ -43,12 +43,14 @@ fn data_goes_to_default_oarlock_in_the_current_directory() {
             "--initial-advertise-peer-urls",
             &flags.peer_url(),
         ]);
+
         let mut process =
             Process::spawn("default", &mut command, &scratch.path().join("default.log"))?;
         let client = oarlock_tests::Client::new(&flags.client_url(), SOON)?;
         put_eventually(&client, "k", "v", SOON)
             .map_err(|failure| process.failure(&failure.to_string()))?;
         assert!(flags.data_dir.is_dir());
+
         process.terminate()?;
         assert_eq!(process.wait(SOON)?.code(), Some(0), "SIGTERM ends it cleanly");
         Ok(())
@@ -114,6 +116,7 @@ fn http_endpoints_answer_beside_grpc() {
     scenario("http", |scratch| {
         let cluster = Cluster::start(scratch, 1)?;
         let port = cluster.members[0].flags.client_port;
+
         let health: serde_json::Value = serde_json::from_str(&http_get(port, "/health")?.body)?;
         assert_eq!(health["health"], "true");
         let version: serde_json::Value = serde_json::from_str(&http_get(port, "/version")?.body)?;
@@ -121,6 +124,7 @@ fn http_endpoints_answer_beside_grpc() {
         let status = http_get(port, "/debug/raft/status")?;
         assert_eq!(status.status, 200);
         serde_json::from_str::<serde_json::Value>(&status.body)?;
+
         cluster.client(0)?.put("k", "v")?;
         for metric in [
             "etcd_server_has_leader",

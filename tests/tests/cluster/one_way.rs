@@ -11,6 +11,7 @@ fn a_majority_in_which_one_member_cannot_be_dialled_goes_on() {
         let mut cluster = Cluster::start(scratch, 3)?;
         cluster.client(0)?.put("before", "1")?;
         let moved = cluster.client(1)?.status()?.id;
+
         cluster.members[2].kill();
         cluster.members[1].kill();
         cluster.members[1].flags.peer_port = free_port()?;
@@ -18,6 +19,7 @@ fn a_majority_in_which_one_member_cannot_be_dialled_goes_on() {
         let client = cluster.client(0)?;
         put_eventually(&client, "after", "2", SOON)?;
         has_applied(&cluster.client(1)?, "after", "2")?;
+
         let url = cluster.members[1].flags.peer_url();
         client.member_update(moved, &url)?;
         let told = format!("connected to member {moved:x} at {url}");
@@ -43,6 +45,7 @@ fn a_member_that_cannot_be_dialled_gets_its_snapshot() {
         for number in 0..400 {
             put_eventually(&client, &format!("meanwhile/{number}"), "x", SOON)?;
         }
+
         cluster.members[2].kill();
         cluster.members[1].flags.peer_port = free_port()?;
         cluster.members[1].start()?;
@@ -50,6 +53,7 @@ fn a_member_that_cannot_be_dialled_gets_its_snapshot() {
         let moved = cluster.client(1)?;
         has_applied(&moved, "after", "2")?;
         assert_eq!(moved.count("meanwhile/")?, 400);
+
         let installed = cluster.members[1].metric("oarlock_snapshots_installed_total")?;
         assert!(installed >= 1.0, "it caught up without a snapshot");
         Ok(())
@@ -66,6 +70,7 @@ fn a_member_that_cannot_be_dialled_finds_a_leader_that_was_added_meanwhile() {
         cluster.members[1].kill();
         let client = cluster.client(0)?;
         put_eventually(&client, "before", "1", SOON)?;
+
         let mut fourth = joiner(scratch, &cluster, "m4")?;
         let id = client.member_add(&fourth.flags.peer_url(), false)?;
         fourth.start()?;
@@ -77,6 +82,7 @@ fn a_member_that_cannot_be_dialled_finds_a_leader_that_was_added_meanwhile() {
             }
             (leader == 3).then_some(())
         })?;
+
         cluster.members[1].flags.peer_port = free_port()?;
         cluster.members[1].start()?;
         put_eventually(&client, "after", "2", SOON)?;

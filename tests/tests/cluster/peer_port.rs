@@ -78,6 +78,7 @@ fn an_oversize_frame_takes_no_memory() {
         let mut cluster = Cluster::start(scratch, 1)?;
         let port = cluster.members[0].flags.peer_port;
         let before = resident(cluster.members[0].process()?.id());
+
         let streams: Vec<TcpStream> = (0..32)
             .map(|_| {
                 let mut stream = TcpStream::connect(("127.0.0.1", port))?;
@@ -94,6 +95,7 @@ fn an_oversize_frame_takes_no_memory() {
         cluster.client(0)?.put("k", "v")?;
         let after = resident(cluster.members[0].process()?.id());
         drop(streams);
+
         let (before, after) = before.zip(after).expect("/proc has the resident size");
         assert!(after < before + (64 << 20), "from {before} to {after} bytes");
         Ok(())

@@ -60,16 +60,19 @@ fn an_old_majority_stops_at_the_rescued_member_and_does_not_start_again() {
         for member in &mut cluster.members {
             member.kill();
         }
+
         let [a, b, c] = &mut cluster.members[..] else { unreachable!("three members") };
         with_flags(a, &[FORCE]).start()?;
         a.kill();
         b.spawn()?;
         c.start()?;
         put_eventually(&b.client()?, "late", "x", SOON)?;
+
         with_flags(a, &[]).start()?;
         exits(b, EX_CONFIG, "by the rescue")?;
         exits(c, EX_CONFIG, "snapshot export")?;
         put_eventually(&a.client()?, "undisturbed", "x", SOON)?;
+
         a.kill();
         is_refused(b, EX_CONFIG, "by the rescue")?;
         tool(&["snapshot", "export", &scratch.path().join("late.db").to_string_lossy()], b)
@@ -267,6 +270,7 @@ fn a_member_that_has_kept_only_snapshots_joins_only_under_a_new_id() {
         eventually("a snapshot", SOON, || {
             fs::read_dir(dir.join("snap")).ok()?.flatten().any(is_snapshot).then_some(())
         })?;
+
         member.stop(SOON)?;
         fs::remove_dir_all(dir.join("wal"))?;
         member.flags.initial_cluster_state = "existing";
@@ -275,6 +279,7 @@ fn a_member_that_has_kept_only_snapshots_joins_only_under_a_new_id() {
             matches!(code, Some(EX_CONFIG | EX_DATAERR)) && !dir.join("snap.1.old").exists(),
             "M15: {code:?}"
         );
+
         accepted("the removal", || other.member_remove(id))?;
         accepted("the addition", || other.member_add(&member.flags.peer_url(), false))?;
         member.start()?;
@@ -294,6 +299,7 @@ fn a_restored_member_waits_for_the_machines_that_follow() {
             if at == 0 {
                 tool(&["snapshot", "export", &backup], member)?;
             }
+
             fs::remove_dir_all(&member.flags.data_dir)?;
             let (flags, url) = (&member.flags, member.flags.peer_url());
             let identity = ["--name", &flags.name, "--initial-cluster", &flags.initial_cluster];
@@ -304,6 +310,7 @@ fn a_restored_member_waits_for_the_machines_that_follow() {
                 process.wait_for_log("go on with the others", SOON)?;
             }
         }
+
         cluster.members.iter_mut().try_for_each(|member| member.wait_healthy(SOON))?;
         has_applied(&cluster.client(0)?, "own/19", "x")
     });

@@ -321,10 +321,12 @@ fn a_member_with_two_disks_repairs_the_loss_of_either() {
         let disks = [cluster.members[2].flags.data_dir.clone(), scratch.path().join("log")];
         cluster.members[2].flags.extra.push(format!("--wal-dir={}", disks[1].display()));
         cluster.start_all()?;
+
         for (lost, kept) in [(0, 1), (1, 0)] {
             await_history(&cluster)?;
             let member = &mut cluster.members[2];
             write_through(&member.client()?)?;
+
             member.kill();
             fs::remove_dir_all(&disks[lost])?;
             member.spawn()?;

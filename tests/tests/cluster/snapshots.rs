@@ -39,6 +39,7 @@ fn snapshots_are_taken_while_writes_go_on_and_old_segments_go() {
         let mut cluster = Cluster::start_with(scratch, 1, FLAGS)?;
         let first = segments(&cluster.members[0].flags.data_dir)?[0].clone();
         write_many(&cluster, &[0], 5000)?;
+
         let member = &cluster.members[0];
         let taken = member.metric("oarlock_snapshots_taken_total")?;
         assert!(taken >= 3.0, "{taken} snapshots in 5000 writes");
@@ -48,6 +49,7 @@ fn snapshots_are_taken_while_writes_go_on_and_old_segments_go() {
             .filter(|file| file.extension().is_some_and(|extension| extension == "snap"))
             .count();
         assert!((1..=3).contains(&snapshots), "{snapshots} snapshot files: old ones go too");
+
         // The remaining files are enough for a restart.
         cluster.members[0].kill();
         cluster.members[0].start()?;

@@ -12,16 +12,19 @@ fn etcdctl_finds_what_it_expects() {
         let cluster = Cluster::start(scratch, 3)?;
         let all = cluster.endpoints();
         let ctl = |args: &[&str]| etcdctl(&program, &all, args);
+
         assert_eq!(ctl(&["put", "boat", "oarlock"])?, "OK\n");
         assert_eq!(ctl(&["get", "boat"])?, "boat\noarlock\n");
         assert_eq!(ctl(&["get", "bo", "--prefix", "--keys-only"])?.trim(), "boat");
         assert_eq!(ctl(&["del", "boat"])?, "1\n");
         assert_eq!(ctl(&["get", "boat"])?, "");
+
         let status = ctl(&["endpoint", "status", "--cluster", "-w", "table"])?;
         assert_eq!(status.matches("http://127.0.0.1:").count(), 3, "{status}");
         assert_eq!(status.matches(" true |").count(), 1, "one leader, no learner:\n{status}");
         let members = ctl(&["member", "list", "-w", "table"])?;
         assert_eq!(members.matches("started").count(), 3, "{members}");
+
         ctl(&["endpoint", "health", "--cluster"])?; // fails unless all three are healthy
         let leader = cluster.leader(SOON)?;
         let next = cluster.client((leader + 1) % 3)?.status()?;
@@ -41,6 +44,7 @@ fn etcdctl_transactions_branch() {
     scenario("etcdctl-txn", |scratch| {
         let cluster = Cluster::start(scratch, 1)?;
         cluster.client(0)?.put("k", "1")?;
+
         // The distribution's etcdctl reads a transaction from its standard input.
         let script = "value(\"k\") = \"1\"\n\nput k 2\nget k\n\nput k 3\n\n";
         let mut command = std::process::Command::new(&program);
@@ -48,6 +52,7 @@ fn etcdctl_transactions_branch() {
         command.stdin(std::process::Stdio::piped()).stdout(std::process::Stdio::piped());
         let mut child = command.spawn()?;
         std::io::Write::write_all(&mut child.stdin.take().expect("piped"), script.as_bytes())?;
+
         let output = child.wait_with_output()?;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(
@@ -65,6 +70,7 @@ fn writes_go_on_after_the_leaders_death() {
         let leader = cluster.leader(SOON)?;
         let follower = (leader + 1) % 3;
         cluster.client(leader)?.put("before", "1")?;
+
         let (survivor, dead) = (cluster.client(follower)?, cluster.client(leader)?.status()?.id);
         cluster.members[leader].kill();
         // A write that was forwarded to the dead leader would get no answer.
@@ -73,6 +79,7 @@ fn writes_go_on_after_the_leaders_death() {
         })?;
         put_eventually(&survivor, "after", "2", SOON)?;
         assert_eq!(survivor.get("before")?.expect("acknowledged").value, "1");
+
         for number in 0..100 {
             put_eventually(&survivor, &format!("meanwhile/{number}"), "x", SOON)?;
         }

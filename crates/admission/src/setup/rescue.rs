@@ -648,7 +648,8 @@ mod tests {
         let disk = Disk::new(Arc::new(RealVfs), dir.path());
         let mut log = disk.log.clone().segment_size(64 << 10).create().expect("a log");
         let snapshots = log.snapshots();
-        boot(&mut log, &*snapshots, &Boot::New { id, cluster: cluster.clone() }).expect("founded");
+        boot(&mut log, &*snapshots, &Boot::New { id, cluster: cluster.clone() })
+            .expect("bootstrapped");
         (Survivor::read(&log, &disk).expect("a member"), dir)
     }
 

@@ -215,6 +215,7 @@ mod tests {
     fn a_member_that_installs_a_snapshot_has_lost_nothing() {
         let (cluster, matched) = (&Cluster::new(1), &BTreeMap::new());
         let acknowledged = Some(Acknowledged { term: 2, index: 9, commit: 20 });
+
         let is_admitted = |commit| {
             let vitals = Vitals { term: 2, commit, ..Vitals::default() };
             let own = LocalNode {
@@ -237,6 +238,7 @@ mod tests {
             )
             .is_ok()
         };
+
         assert!(is_admitted(20), "the snapshot of entry 20 is being installed");
         assert!(!is_admitted(3), "an old copy of the log");
     }

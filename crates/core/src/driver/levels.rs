@@ -40,9 +40,9 @@ pub fn raise(
     let now = core.level_upgrades().in_log();
     let to = gate.propose_upgrade(core.id(), &members, is_connected)?.lower(cap).higher(now);
 
-    let has_risen = to != now && to.library > 0 && core.handle_level_upgrade(to);
+    let is_upgraded = to != now && to.library > 0 && core.handle_level_upgrade(to);
     gate.follow(core.level_upgrades());
-    has_risen.then_some(to)
+    is_upgraded.then_some(to)
 }
 
 /// The founders for which a level upgrade does not wait: those that are not present and have published nothing, if they

@@ -389,7 +389,10 @@ fn a_snapshot_that_is_not_there_yet_is_asked_for_once_with_each_answer() {
                 wanted_snapshots += usize::from(matches!(event, Event::SnapshotWanted(_)));
             }
         }
-        assert!(wanted_snapshots <= round, "{wanted_snapshots} wishes after {round} answers");
+        assert!(
+            wanted_snapshots <= round,
+            "{wanted_snapshots} snapshots are wanted after {round} answers"
+        );
 
         slow.sim.tick(1);
         slow.sim.poll(1);
@@ -410,6 +413,7 @@ fn any_schedule_keeps_the_bound_and_ends() {
         let mut rng = fastrand::Rng::with_seed(seed);
         let messages = rng.usize(1..20);
         let mut slow = SlowFollower::new(seed, |config| small(config).max_inflight_msgs(messages));
+
         for _ in 0..120 {
             match rng.u8(..12) {
                 0..=3 => slow.propose(rng.usize(1..6), rng.usize(1..600)),
@@ -428,6 +432,7 @@ fn any_schedule_keeps_the_bound_and_ends() {
             }
             slow.work();
         }
+
         slow.cut = false;
         slow.catches_up_within(40);
     }

@@ -183,14 +183,17 @@ fn more_rounds_bring_a_lagging_follower_no_more_probes() {
             if is_probed {
                 links.sim.core(1).handle_unreachable(2);
             }
+
             links.sim.propose(1, "a");
             links.run(3_000, &[1]);
             let probes = links.count(2, MsgAppend);
+
             links.lagging = None;
             links.run(1_500, &[1]);
             assert_eq!(links.sim.lines(2), ["a"], "it catches up beside the readers");
             probes
         });
+
         assert!(overlapping <= serial, "{overlapping} probes instead of {serial}");
     }
 }

@@ -26,6 +26,7 @@ fn a_follower_and_its_leader_confirm_a_read_alone_only_if_they_are_a_majority() 
     for (members, is_confirmed) in [(2, true), (3, true), (4, false), (5, false)] {
         let mut sim = elected(members);
         sim.core(2).handle_read(1);
+
         let mut heartbeats = 0;
         for _ in 0..10 {
             for id in [1, 2] {
@@ -40,6 +41,7 @@ fn a_follower_and_its_leader_confirm_a_read_alone_only_if_they_are_a_majority() 
                 }
             }
         }
+
         assert_eq!(!sim.reports(2).reads.is_empty(), is_confirmed, "two of {members} members");
         assert_eq!(heartbeats == 0, is_confirmed, "heartbeats among {members} members");
     }

@@ -206,6 +206,7 @@ mod tests {
     #[tokio::test]
     async fn other_host_names_are_refused() {
         let served = served("*", "db.example, 127.0.0.1,::1").await;
+
         for (host, status) in [
             ("db.example", 200),
             ("DB.example:2379", 200),
@@ -219,6 +220,7 @@ mod tests {
                 let answer =
                     request(&served, "POST", "/v3/cluster/member/list", &headers, "{}").await;
                 assert_eq!(answer.status, status, "{host:?}, {kind}");
+
                 let grpc = "/etcdserverpb.Cluster/MemberList";
                 let answer = request(&served, "POST", grpc, &headers, "\0\0\0\0\0").await;
                 assert_eq!(answer.status, 404, "{host:?}, {kind}: gRPC needs HTTP/2");

@@ -19,8 +19,8 @@ pub(crate) async fn record_checkpoints(backend: impl Backend) {
         sleep(INTERVAL * 3).await;
         // Without the read, a member that still catches up would take its own lag for the cluster's level.
         if backend.read_index().await.is_ok()
-            && let risen = backend.need_machine_level(Level::LeaseCheckpoints as u32)
-            && let Ok(Err(Error::Level(error))) = timeout(INTERVAL, risen).await
+            && let upgraded = backend.need_machine_level(Level::LeaseCheckpoints as u32)
+            && let Ok(Err(Error::Level(error))) = timeout(INTERVAL, upgraded).await
             && !error.held_back_by.is_empty()
         {
             return log::warn!(

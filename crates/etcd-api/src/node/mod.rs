@@ -300,8 +300,8 @@ impl Backend for Node {
         }
         let handle = self.0.handle.clone();
         let timeout = self.0.timeout;
-        let risen = oarlock_grpc::run_job(move || handle.wait_machine_level(level, timeout));
-        risen.await?.map_err(Error::Level)
+        let upgraded = oarlock_grpc::run_job(move || handle.wait_machine_level(level, timeout));
+        upgraded.await?.map_err(Error::Level)
     }
 
     async fn change_members(&self, change: Change) -> Result<Arc<Cluster>, Error> {

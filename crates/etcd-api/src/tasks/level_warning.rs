@@ -9,10 +9,10 @@ use crate::{error::Error, node::Backend};
 /// The pause between two checks, and the time for each.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the cluster does not serve, and which members are the cause. `None` if it has the level, or is about to rise.
+/// What the cluster does not serve, and which members are the cause. `None` if it has the level, or is about to get it.
 pub(crate) async fn reason(backend: &impl Backend) -> Option<String> {
-    let risen = backend.need_machine_level(Level::History as u32);
-    match tokio::time::timeout(INTERVAL, risen).await {
+    let upgraded = backend.need_machine_level(Level::History as u32);
+    match tokio::time::timeout(INTERVAL, upgraded).await {
         Ok(Err(Error::Level(error))) if !error.held_back_by.is_empty() => Some(format!(
             "no leases, locks or history are served, because {error}; start or upgrade these members, or lift their \
              --max-levels"

@@ -77,6 +77,7 @@ mod tests {
             let args = ["oarlock"].into_iter().chain(line.split_whitespace()).map(String::from);
             let parsed = crate::parse(args, []).expect(line);
             let config = parsed.config().expect(line);
+
             assert_eq!(
                 (config.lease_checkpoints, parsed.warnings.len()),
                 (is_on, warnings),

@@ -359,6 +359,7 @@ mod tests {
             ),
         ] {
             let failure = config(line).expect_err(line);
+
             assert_eq!(failure.kind, ErrorKind::Invalid, "{line}");
             assert!(failure.message.contains(text), "{line}: {}", failure.message);
         }

@@ -200,7 +200,7 @@ mod tests {
 
     fn discover(line: &str, servers: &[SocketAddr]) -> Result<Config, ConfigError> {
         let config = config(line)?;
-        config.with_listed_urls().expect_err("nothing is founded without the lookup");
+        config.with_listed_urls().expect_err("nothing is bootstrapped without the lookup");
         let mut resolver =
             Resolver::new(b"search other.test svc.test\noptions timeout:5 attempts:1");
         resolver.servers = servers.to_vec();
@@ -239,7 +239,7 @@ mod tests {
             (name_server(vec![(secure, own)]), "cannot find the local member"),
         ] {
             let error =
-                discover("--discovery-srv db", &[server]).expect_err("a cluster is founded");
+                discover("--discovery-srv db", &[server]).expect_err("a cluster is bootstrapped");
             assert!(error.message.contains(expected), "{expected}: {error}");
         }
     }

@@ -165,6 +165,7 @@ fn etcds_default_list_counts_as_not_given_unless_it_describes_the_member() {
 #[test]
 fn listeners_are_refused_only_if_they_cannot_both_be_opened() {
     let is_linux = cfg!(target_os = "linux");
+
     for (client, metrics, is_refused) in [
         ("http://127.0.0.1:1", "http://127.0.0.1:1", true),
         ("http://127.0.0.1:1", "http://localhost:1", true),
@@ -183,6 +184,7 @@ fn listeners_are_refused_only_if_they_cannot_both_be_opened() {
             "--listen-client-urls {client} --advertise-client-urls http://a:1 --listen-metrics-urls={metrics}"
         );
         let error = config(&line).err().map(|error| error.message).unwrap_or_default();
+
         assert_eq!(error.contains("only one of them"), is_refused, "{line}: {error}");
     }
 }

@@ -101,6 +101,7 @@ mod tests {
                 let args = ["oarlock", listen_flag, listen, advertise_flag, advertised];
                 let flags = cli::parse(args.map(String::from), []).expect("valid").cli.serve;
                 let found = warnings(&Config::new(&flags).expect("allowed"));
+
                 let advice = format!("write [::] in {listen_flag}");
                 assert_eq!(found.iter().any(|it| it.contains(&advice)), warns, "{args:?}");
             }

@@ -82,7 +82,7 @@ pub(super) enum Body {
     RemovalQuery(u64),
     #[prost(message, tag = "15")]
     LifecycleMessage(LifecycleBody),
-    /// A message of a rescue, from host to host, in a row without a group.
+    /// A message of a rescue, from host to host, in a message without a group.
     #[prost(bytes = "bytes", tag = "20")]
     Rescue(Bytes),
     /// Asks the leader to transfer its leadership.

@@ -218,6 +218,7 @@ mod tests {
     fn a_lookup_never_returns_a_session_that_has_ended() {
         let (mut sessions, mut expected) = (Sessions::default(), [None; 4]);
         let (mut random, since) = (fastrand::Rng::with_seed(1), Instant::now());
+
         for session in 0..2000 {
             let member = random.u64(..4);
             let expected = &mut expected[member as usize];
@@ -237,6 +238,7 @@ mod tests {
                 }
                 _ => {}
             }
+
             let found = sessions.handshake(member).map(|handshake| handshake.session);
             assert_eq!(found, *expected, "a stale session at step {session}");
         }

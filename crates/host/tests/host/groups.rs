@@ -103,9 +103,9 @@ fn create_is_idempotent_and_invalid_calls_get_typed_errors() {
 fn founders_with_different_lists_refuse_each_other() {
     let sites = Sites::new(3);
     // Each host bootstraps while the other is down, because `create` fails if a running founder has another list.
-    sites.start(2).create(1, [1, 2, 3]).expect("it is founded");
+    sites.start(2).create(1, [1, 2, 3]).expect("it is bootstrapped");
     let first = sites.start(1);
-    let node = first.create(1, [1, 2]).expect("it is founded");
+    let node = first.create(1, [1, 2]).expect("it is bootstrapped");
     let _second = sites.start(2);
     let refusal =
         wait_for("it is refused", || node.status().links.into_iter().find_map(|link| link.refused));
@@ -117,7 +117,7 @@ fn founders_with_different_lists_refuse_each_other() {
 fn a_removal_destroys_the_data_also_after_a_restart_and_the_member_never_returns() {
     let sites = Sites::new(1);
     let (host, lists) = (sites.start(1), sites.lists(1));
-    let node = host.create(1, [1]).expect("it is founded");
+    let node = host.create(1, [1]).expect("it is bootstrapped");
     append(&host, 1, 5);
     node.snapshot_now(WAIT_TIMEOUT).wait().expect("it is written");
     lists.set(1, Quirk::FailsToDestroy, true);
@@ -178,7 +178,7 @@ fn a_group_that_cannot_start_is_down_and_can_be_restarted() {
     let sites = Sites::new(1);
     let host = sites.start(1);
     for group in 1..=2 {
-        _ = host.create(group, [1]).map(|_| append(&host, group, 5)).expect("founded");
+        _ = host.create(group, [1]).map(|_| append(&host, group, 5)).expect("bootstrapped");
     }
     assert_matches!(host.restart(1), Err(Error::Running { group: 1 }));
     drop(host);
@@ -215,7 +215,7 @@ fn hosts_use_tls_and_reject_a_certificate_from_another_ca() {
         let tls = Tls::load(TlsOptions::new(cert, key).trusted_ca(ca)).expect("it loads");
         let started =
             sites.builder(host).transport(TcpOptions::new().tls(tls)).start(sites.lists(host));
-        started.inspect(|it| drop(it.create(1, 1..=3).expect("founded"))).expect("it starts")
+        started.inspect(|it| drop(it.create(1, 1..=3).expect("bootstrapped"))).expect("it starts")
     };
     let hosts = [start(1, &ours), start(2, &ours), start(3, &theirs)];
     append(&hosts[0], 1, 5);
@@ -268,7 +268,7 @@ fn followers_learn_of_commits_at_once_only_if_their_callers_wait() {
 fn a_removed_learner_that_missed_its_removal_is_destroyed() {
     let sites = Sites::new(2);
     let hosts = [1, 2].map(|host| sites.start(host));
-    let leader = hosts[0].create(1, [1]).expect("it is founded");
+    let leader = hosts[0].create(1, [1]).expect("it is bootstrapped");
     append(&hosts[0], 1, 5);
     let id = add_voter(&hosts[0], 1, 2);
     wait_until("it is demoted", || {
@@ -291,7 +291,7 @@ fn a_shutdown_ends_the_wait_for_a_failure_and_frees_the_log_although_a_node_is_k
         Options::new().wal(wal::Options::new().vfs(Arc::clone(&files) as _).segment_size(1 << 20));
     let hosts =
         [sites.builder(1).log(log).start(sites.lists(1)).expect("it starts"), sites.start(2)];
-    let _nodes = hosts.each_ref().map(|host| host.create(1, [1, 2]).expect("it is founded"));
+    let _nodes = hosts.each_ref().map(|host| host.create(1, [1, 2]).expect("it is bootstrapped"));
     append(&hosts[0], 1, 5);
     let watched = hosts[0].clone();
     let watcher = std::thread::spawn(move || watched.wait_failure(Duration::MAX).is_none());
@@ -336,8 +336,8 @@ fn create_everywhere_reaches_an_offline_founder_even_after_the_caller_is_lost() 
     let (first, second) = (sites.start(1), sites.start(2));
     assert_matches!(first.create_everywhere(1, [0, 1]), Err(Error::ZeroId));
     assert_matches!(first.create_everywhere(1, [2]), Err(Error::NotAFounder { group: 1 }));
-    first.create(2, 1..=3).expect("it is founded");
-    first.create_everywhere(1, 1..=3).expect("it is founded");
+    first.create(2, 1..=3).expect("it is bootstrapped");
+    first.create_everywhere(1, 1..=3).expect("it is bootstrapped");
     append(&first, 1, 5);
     drop((first, second));
     let hosts = [2, 3].map(|host| sites.start(host));
@@ -367,7 +367,7 @@ fn deleting_a_parent_reaches_an_offline_host_even_after_the_caller_is_lost() {
         let _ = leader(&hosts, 1).propose(split(2)).wait();
         hosts[0].group(1).expect("it runs").read_index().wait().is_ok() && hosts[0].group(2).is_ok()
     });
-    wait_until("the child has its leader's first entry, and two births", || {
+    wait_until("the child has its leader's first entry, and two directory ids", || {
         hosts[1].group(2).is_ok_and(|child| child.vitals().applied >= Group::FORK_INDEX + 3)
     });
 
@@ -389,7 +389,7 @@ fn deleting_a_parent_reaches_an_offline_host_even_after_the_caller_is_lost() {
 fn a_deletion_is_repeated_after_a_restart_and_spares_another_group_with_its_id() {
     let sites = Sites::new(3);
     let mut hosts = vec![sites.start(1), sites.start(2)];
-    let nodes = [0, 1].map(|it| hosts[it].create(1, [1, 2]).expect("it is founded"));
+    let nodes = [0, 1].map(|it| hosts[it].create(1, [1, 2]).expect("it is bootstrapped"));
     wait_until("it has a history", || nodes[0].cluster().history().is_some());
     drop(hosts.pop());
     hosts[0].remove_everywhere(1, WAIT_TIMEOUT).wait().expect("it needs no majority");
@@ -399,7 +399,7 @@ fn a_deletion_is_repeated_after_a_restart_and_spares_another_group_with_its_id()
     sites.lists(2).set(1, Quirk::FailsToOpen, true);
     let hosts = [3, 2, 1].map(|host| {
         let host = sites.start(host);
-        let _ = (host.id() == 3).then(|| host.create(1, [3]).expect("it is founded"));
+        let _ = (host.id() == 3).then(|| host.create(1, [3]).expect("it is bootstrapped"));
         host
     });
     wait_until("host 2 is told (H15)", || hosts[1].groups().is_empty());
@@ -408,7 +408,7 @@ fn a_deletion_is_repeated_after_a_restart_and_spares_another_group_with_its_id()
     wait_until("it is destroyed", || sites.lists(2).has_destroyed(1));
 
     // A later deletion follows the same path.
-    hosts[2].create_everywhere(2, [1, 3]).expect("it is founded");
+    hosts[2].create_everywhere(2, [1, 3]).expect("it is bootstrapped");
     append(&hosts[2], 2, 5);
     hosts[2].remove_everywhere(2, WAIT_TIMEOUT).wait().expect("both run");
     wait_until("host 3 is told", || sites.lists(3).has_destroyed(2));

@@ -22,12 +22,12 @@ fn more_hung_state_machines_than_threads_block_neither_other_groups_nor_shutdown
     let host = builder.start(lists.clone()).expect("it starts");
     for group in 1..=6 {
         lists.set(group, Quirk::HangsInApply, true);
-        drop(host.create(group, [1]).expect("it is founded").propose(vec![0; 8]));
+        drop(host.create(group, [1]).expect("it is bootstrapped").propose(vec![0; 8]));
     }
     wait_until("all hang, on spare threads (H6)", || {
         (1..=6).all(|it| lists.has_shown(it, Quirk::HangsInApply))
     });
-    host.create(7, [1]).expect("it is founded");
+    host.create(7, [1]).expect("it is bootstrapped");
     assert_eq!(append(&host, 7, 5), 1);
     wait_until("they are counted", || host.status().stuck_threads >= 6);
 
@@ -53,10 +53,10 @@ fn a_hung_state_machine_blocks_no_other_group_for_any_number_of_cores() {
         let lists = sites.lists(1);
         let host = sites.builder(1).workers(cores).start(lists.clone()).expect("it starts");
         lists.set(1, Quirk::HangsInApply, true);
-        drop(host.create(1, [1]).expect("it is founded").propose(vec![0; 8]));
+        drop(host.create(1, [1]).expect("it is bootstrapped").propose(vec![0; 8]));
         wait_until("it hangs", || lists.has_shown(1, Quirk::HangsInApply));
         for group in 2..=10 {
-            host.create(group, [1]).expect("it is founded");
+            host.create(group, [1]).expect("it is bootstrapped");
             assert_eq!(append(&host, group, 5), 1, "{cores} cores");
         }
         lists.set(1, Quirk::HangsInApply, false);
@@ -94,8 +94,8 @@ fn a_flood_is_refused_within_the_hosts_budget_while_a_modest_group_is_served() {
 
     // Without host 2, these groups commit nothing.
     let stuck: Vec<_> =
-        (1..=3).map(|group| host.create(group, [1, 2]).expect("it is founded")).collect();
-    host.create(4, [1]).expect("it is founded");
+        (1..=3).map(|group| host.create(group, [1, 2]).expect("it is bootstrapped")).collect();
+    host.create(4, [1]).expect("it is bootstrapped");
 
     let mut waiting = Vec::new();
     for node in &stuck {
@@ -149,7 +149,7 @@ fn a_short_log_is_not_compacted_for_a_long_one_that_cannot_shrink() {
     let lists = sites.lists(1);
     let host = sites.builder(1).log_bytes(30 << 10).start(lists.clone()).expect("it starts");
     let [hung, long, short] =
-        [1, 2, 3].map(|group| host.create(group, [1]).expect("it is founded"));
+        [1, 2, 3].map(|group| host.create(group, [1]).expect("it is bootstrapped"));
     lists.set(1, Quirk::HangsInApply, true);
     drop(hung.propose(vec![0; 16 << 10]));
     wait_until("it hangs", || lists.has_shown(1, Quirk::HangsInApply));
@@ -169,13 +169,13 @@ fn hung_groups_leave_backlog_memory_for_a_healthy_group() {
     let sites = Sites::new(1);
     let (lists, budgets) = (sites.lists(1), Memory::new(1 << 20, 1 << 20));
     let host = sites.builder(1).memory(budgets).start(lists.clone()).expect("it starts");
-    let healthy = host.create(100, [1]).expect("it is founded");
+    let healthy = host.create(100, [1]).expect("it is bootstrapped");
     append(&host, 100, 5);
 
     // Bootstrap all groups first. A group without a budget share refuses proposals while it still writes its first
     // entries.
     for group in 1..=20 {
-        host.create(group, [1]).expect("it is founded");
+        host.create(group, [1]).expect("it is bootstrapped");
         append(&host, group, 1);
     }
 
@@ -333,7 +333,7 @@ fn hung_or_slow_snapshots_do_not_block_small_snapshots() {
 fn a_hung_question_handler_blocks_only_one_thread() {
     let sites = Sites::new(1);
     let (host, lists) = (sites.start(1), sites.lists(1));
-    let node = host.create(1, [1]).expect("it is founded");
+    let node = host.create(1, [1]).expect("it is bootstrapped");
     append(&host, 1, 5);
     lists.set(1, Quirk::HangsInAnswer, true);
     let questions: Vec<_> = (0..100_u8).map(|number| node.ask_leader(vec![number])).collect();
@@ -352,12 +352,12 @@ fn a_removal_waits_for_a_state_machine_that_hangs() {
     let sites = Sites::new(1);
     let (host, lists) = (sites.start(1), sites.lists(1));
     lists.set(1, Quirk::HangsInSnapshot, true);
-    let node = host.create(1, [1]).expect("it is founded");
+    let node = host.create(1, [1]).expect("it is bootstrapped");
     append(&host, 1, 5);
     drop(node.snapshot_now(WAIT_TIMEOUT));
     wait_until("it hangs", || lists.has_shown(1, Quirk::HangsInSnapshot));
     for group in 1..=3 {
-        drop(host.create(group, [1]).expect("it is founded"));
+        drop(host.create(group, [1]).expect("it is bootstrapped"));
         host.remove(group).expect("it exists");
         wait_until("a later removal is complete", || group == 1 || lists.has_destroyed(group));
     }

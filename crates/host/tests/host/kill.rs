@@ -39,7 +39,7 @@ fn serve(settings: &str) {
     let host =
         builder.config(config).log(log_options()).start(Lists::default()).expect("it starts");
     for group in 1..=groups() {
-        drop(host.create(group, 1..=3).expect("it is founded"));
+        drop(host.create(group, 1..=3).expect("it is bootstrapped"));
     }
 
     let (sender, requests) = channel();

@@ -93,7 +93,7 @@ fn more_groups_add_no_metric_series_and_counters_never_decrease() {
     let few = series(&hosts[0]);
     for group in 2..=30 {
         for host in hosts.iter() {
-            drop(host.create(group, 1..=3).expect("it is founded"));
+            drop(host.create(group, 1..=3).expect("it is bootstrapped"));
         }
     }
     for group in 1..=30 {

@@ -68,7 +68,7 @@ fn a_move_whose_learner_is_removed_between_two_ticks_is_cancelled() {
     let mut manual =
         (sites.builder(1).start_manual(sites.lists(1), move || *clock.lock(), connect))
             .expect("it starts");
-    let node = manual.host().create(1, [1]).expect("it is founded");
+    let node = manual.host().create(1, [1]).expect("it is bootstrapped");
     let moving = manual.host().move_member(1, 1, 2, WAIT_TIMEOUT);
 
     for _ in 0..20 {
@@ -120,7 +120,7 @@ fn leaders_take_no_more_snapshots_for_a_host_than_it_has_slots() {
     let sites = Sites::new(2);
     let (hosts, lists) = ([1, 2].map(|host| sites.start_steady(host)), sites.lists(1));
     let begin = |group| {
-        hosts[0].create(group, [1]).expect("it is founded");
+        hosts[0].create(group, [1]).expect("it is bootstrapped");
         lists.set(group, Quirk::HangsInSnapshot, true);
         hosts[0].move_member(group, 1, 2, WAIT_TIMEOUT)
     };
@@ -147,7 +147,7 @@ fn leaders_take_no_more_snapshots_for_a_host_than_it_has_slots() {
 fn an_acknowledgement_ends_a_new_members_request_for_a_snapshot() {
     let sites = Sites::new(2);
     let hosts = [1, 2].map(|host| sites.start_steady(host));
-    let node = hosts[0].create(1, [1]).expect("it is founded");
+    let node = hosts[0].create(1, [1]).expect("it is bootstrapped");
     append(&hosts[0], 1, 5);
     let from = add_voter(&hosts[0], 1, 2);
     wait_asleep(&hosts);
@@ -175,7 +175,7 @@ fn an_acknowledgement_ends_a_new_members_request_for_a_snapshot() {
 fn hand_over_transfers_all_leaderships_and_reports_failed_transfers() {
     let sites = Sites::new(3);
     let hosts = sites.bootstrap(1..=60, steady);
-    hosts[0].create(61, [1]).expect("it is founded");
+    hosts[0].create(61, [1]).expect("it is bootstrapped");
     wait_asleep(&hosts);
     hosts[0].hand_over(WAIT_TIMEOUT).wait().expect("the others run");
     let led = wait_for("all are led", || {

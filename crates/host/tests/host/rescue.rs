@@ -24,12 +24,12 @@ fn rescue(host: &Host<Lists>, lost: &[u32]) -> Result<RescuePlan, Error> {
 fn a_backup_is_restored_on_other_hosts_and_is_not_needed_at_a_restart() {
     let sites = Sites::new(3);
     let mut hosts: Vec<_> = (1..=3).map(|host| sites.start(host)).collect();
-    let original = hosts[0].create(1, [1]).expect("it is founded");
+    let original = hosts[0].create(1, [1]).expect("it is bootstrapped");
     append(&hosts[0], 1, 5);
     let backup = || original.backup(WAIT_TIMEOUT).wait().expect("it runs");
     for host in &hosts[1..] {
         let mut backup = backup();
-        host.restore(1, [2, 3], backup.machine_level(), &mut backup).expect("it is founded");
+        host.restore(1, [2, 3], backup.machine_level(), &mut backup).expect("it is bootstrapped");
     }
     assert_eq!(append(&hosts[2], 1, 6), 2);
     append(&hosts[0], 1, 7);
@@ -50,7 +50,7 @@ fn a_backup_that_can_be_read_only_once_is_refused_by_a_host() {
     }
     let sites = Sites::new(1);
     let host = sites.start(1);
-    let original = host.create(1, [1]).expect("it is founded");
+    let original = host.create(1, [1]).expect("it is bootstrapped");
     append(&host, 1, 5);
     let mut backup = original.backup(WAIT_TIMEOUT).wait().expect("it runs");
     let mut content = Vec::new();
@@ -122,10 +122,10 @@ fn a_late_founder_joins_a_group_that_runs_although_another_founder_is_lost() {
     let sites = Sites::new(3);
     let mut hosts: Vec<_> = (1..=3).map(|host| sites.start(host)).collect();
     for at in [0, 2] {
-        drop(hosts[at].create(1, [1, 3]).expect("it is founded"));
+        drop(hosts[at].create(1, [1, 3]).expect("it is bootstrapped"));
     }
     append(&hosts[0], 1, 5);
-    hosts[0].create(2, 1..=3).expect("it is founded");
+    hosts[0].create(2, 1..=3).expect("it is bootstrapped");
     hosts.truncate(2);
     let (outcome, refused) = (rescue(&hosts[0], &[3]), [(2, Obstacle::NotStarted { host: 2 })]);
     assert!(
@@ -207,7 +207,7 @@ fn the_encoding_of_lost_hosts_restores_and_hold_marks_is_stable() {
         metadata
     };
 
-    start(sites.builder(1)).expect("it starts").host().create(7, [1]).expect("it is founded");
+    start(sites.builder(1)).expect("it starts").host().create(7, [1]).expect("it is bootstrapped");
     let lost_2_and_declared_lost_by_3 = b"\xa2\x01\x01\x02\xa8\x01\x03";
     metadata(0, lost_2_and_declared_lost_by_3);
     assert_matches!(start(sites.builder(1)), Err(Error::DeclaredLost { by: 3 }));

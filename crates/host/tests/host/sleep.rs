@@ -18,11 +18,13 @@ use crate::support::{
 fn idle_groups_get_no_pass_and_hold_no_entries_and_a_call_wakes_them() {
     let sites = Sites::new(3);
     let hosts = sites.bootstrap(1..=30, steady);
+
     for round in 1..=2 {
         for group in 1..=30 {
             assert!(append(&hosts[round], group, 5) >= round as u64);
         }
         wait_asleep(&hosts);
+
         let passes = || hosts.iter().map(|host| host.status().passes).sum::<u64>();
         wait_until("ten heartbeats pass without a pass (H7)", || {
             let (before, messages) = (passes(), hosts[0].status().rows_sent);
@@ -34,6 +36,7 @@ fn idle_groups_get_no_pass_and_hold_no_entries_and_a_call_wakes_them() {
             (1..=30).all(|group| sites.lists(3).commands(group) == sites.lists(1).commands(group))
         );
     }
+
     hosts[2].group(7).expect("it runs").read_index().wait().expect("a read wakes the leader");
 }
 
@@ -41,7 +44,7 @@ fn idle_groups_get_no_pass_and_hold_no_entries_and_a_call_wakes_them() {
 fn a_question_to_the_leader_times_out_on_a_quiesced_member() {
     let sites = Sites::new(1);
     let hosts = [sites.start(1)];
-    let node = hosts[0].create(1, [1]).expect("it is founded");
+    let node = hosts[0].create(1, [1]).expect("it is bootstrapped");
     wait_asleep(&hosts);
     sites.lists(1).set(1, Quirk::HangsInAnswer, true);
     let question = node.ask_leader_by("?", Instant::now() + Duration::from_millis(100));
@@ -76,7 +79,7 @@ fn a_host_with_a_stuck_worker_loses_its_links() {
     let hosts = [1, 2].map(|host| sites.start(host));
     wait_until("they are linked", || hosts[1].status().linked == [1]);
     sites.lists(1).set(1, Quirk::HangsInObserver, true);
-    hosts[0].create(1, [1]).expect("it is founded");
+    hosts[0].create(1, [1]).expect("it is bootstrapped");
     wait_until("the link ends (H7)", || hosts[1].status().linked.is_empty());
     sites.lists(1).set(1, Quirk::HangsInObserver, false);
     wait_until("it begins again", || hosts[1].status().linked == [1]);
@@ -106,7 +109,7 @@ impl Unanswered {
                 .start_manual(sites.lists(id), clock, connect)
                 .expect("it starts");
             for group in 1..=groups {
-                drop(host.host().create(group, [1, 2]).expect("it is founded"));
+                drop(host.host().create(group, [1, 2]).expect("it is bootstrapped"));
             }
             transport.expect("it has connected").start(host.handler());
             host

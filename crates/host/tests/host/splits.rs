@@ -57,7 +57,7 @@ fn a_lagging_host_applies_several_splits_without_a_snapshot() {
 fn a_learner_splits_only_after_a_voter_has() {
     let sites = Sites::new(2);
     let hosts = [1, 2].map(|host| sites.start_steady(host));
-    let leader = hosts[0].create(1, [1]).expect("it is founded");
+    let leader = hosts[0].create(1, [1]).expect("it is bootstrapped");
     sites.lists(2).set(2, Quirk::RefusesInvitation, true);
     append(&hosts[0], 1, 5);
     let id = add_voter(&hosts[0], 1, 2);
@@ -83,7 +83,7 @@ fn a_learner_splits_only_after_a_voter_has() {
 fn a_split_into_an_id_that_is_taken_pauses_the_parent_and_spares_the_other_group() {
     let sites = Sites::new(1);
     let host = sites.start(1);
-    let [parent, _] = [1, 2].map(|group| host.create(group, [1]).expect("it is founded"));
+    let [parent, _] = [1, 2].map(|group| host.create(group, [1]).expect("it is bootstrapped"));
     append(&host, 2, 7);
     append(&host, 1, 5);
     assert_matches!(host.rename_child(1), Err(Error::NotPaused { group: 1 }));
@@ -112,7 +112,7 @@ fn a_split_into_an_id_that_is_taken_pauses_the_parent_and_spares_the_other_group
 fn an_apply_that_ignores_the_error_of_its_fork_fails_unless_the_id_is_zero() {
     let sites = Sites::new(1);
     let host = sites.start(1);
-    let [parent, _] = [1, 2].map(|group| host.create(group, [1]).expect("it is founded"));
+    let [parent, _] = [1, 2].map(|group| host.create(group, [1]).expect("it is bootstrapped"));
     sites.lists(1).set(1, Quirk::IgnoresForkError, true);
     append(&host, 1, 5);
     parent.propose(split(0)).wait().expect("all members refuse it alike");
@@ -131,7 +131,7 @@ fn an_apply_that_ignores_the_error_of_its_fork_fails_unless_the_id_is_zero() {
 /// Appends one command to group 1, splits off child 2, and removes the child.
 fn host_with_a_removed_child(sites: &Sites) -> Host<Lists> {
     let host = sites.start(1);
-    let parent = host.create(1, [1]).expect("it is founded");
+    let parent = host.create(1, [1]).expect("it is bootstrapped");
     append(&host, 1, 5);
     parent.propose(split(2)).wait().expect("it splits");
     host.remove(2).expect("it exists");
@@ -246,7 +246,7 @@ fn a_member_that_fails_after_its_removal_waits_for_a_restart_or_a_second_removal
     let sites = Sites::new(1);
     let (host, lists) = (sites.start(1), sites.lists(1));
     for group in [1, 3] {
-        let node = host.create(group, [1]).expect("it is founded");
+        let node = host.create(group, [1]).expect("it is bootstrapped");
         append(&host, group, 5);
         lists.set(group, Quirk::HangsInApply, true);
         let _write = node.propose(vec![0; 8]);
@@ -279,7 +279,7 @@ fn a_member_that_fails_after_its_removal_waits_for_a_restart_or_a_second_removal
 /// Group 1 of three hosts splits onto the id 2, which belongs to another child on host 3. That host pauses its member.
 fn collide_on_host_3(sites: &Sites) -> Vec<Host<Lists>> {
     let hosts = sites.bootstrap(1..=1, |it| it);
-    let other = hosts[2].create(5, [3]).expect("it is founded");
+    let other = hosts[2].create(5, [3]).expect("it is bootstrapped");
     append(&hosts[2], 5, 9);
     other.propose(split(2)).wait().expect("it splits");
     append(&hosts[2], 1, 5);
@@ -391,7 +391,7 @@ fn a_parent_that_is_removed_on_all_hosts_at_once_splits_first() {
 fn a_first_snapshot_that_is_not_restored_stays_reserved_across_restarts() {
     let sites = Sites::new(2);
     let (first, second, lists) = (sites.start(1), sites.start(2), sites.lists(2));
-    first.create(7, [1]).expect("it is founded");
+    first.create(7, [1]).expect("it is bootstrapped");
     lists.set(7, Quirk::FailsToRestore, true);
     let moving = first.move_member(7, 1, 2, WAIT_TIMEOUT);
     wait_for("the restore fails", || second.group(7).ok()?.end());

@@ -273,7 +273,7 @@ impl Sites {
         let start = |id| {
             let host = change(self.builder(id)).start(self.lists(id)).expect("it starts");
             for group in groups.clone() {
-                drop(host.create(group, 1..=3).expect("it is founded"));
+                drop(host.create(group, 1..=3).expect("it is bootstrapped"));
             }
             host
         };

@@ -82,6 +82,7 @@ fn each_comparison_looks_at_its_own_field() {
         (Compare::mod_revision("", Less, 4).with_prefix(), false),
     ] {
         let response = run(&mut store(), TxnRequest::when([compare.clone()]));
+
         assert_eq!(response.succeeded, holds, "{compare:?}");
     }
 }

@@ -142,6 +142,7 @@ fn each_command_needs_its_rights() {
     ] {
         assert_judged(op, is_allowed);
     }
+
     let unknown = apply(&mut protected(), &by("ann", Op::Revoke(Revoke { id: 9 })));
     assert_eq!(unknown, Err(Refusal::LeaseNotFound.into()));
 }

@@ -211,11 +211,9 @@ mod tests {
             ("vvl", 3, true),
             ("v", 7, true),
         ] {
-            assert_eq!(
-                cluster(members).ready_to_remove(id, Member::is_started).is_ok(),
-                ready,
-                "{members:?} {id}"
-            );
+            let checked = cluster(members).ready_to_remove(id, Member::is_started);
+
+            assert_eq!(checked.is_ok(), ready, "{members:?} {id}");
         }
     }
 

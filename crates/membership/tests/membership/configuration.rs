@@ -93,6 +93,7 @@ fn legal_changes_lead_where_raft_goes() {
 #[test]
 fn illegal_changes_are_refused_for_rafts_reasons() {
     use ConfigurationError as E;
+
     for (before, step, error) in [
         ("v1", "r1", E::NoVoters),
         ("v1", "l1", E::NoVoters),

@@ -172,7 +172,7 @@ fn a_member_of_a_service_that_publishes_nothing_does_not_begin_twice() {
     let learner = member(JOINER);
     cluster.handle(leader).change_members(Change::AddLearner(learner.clone())).wait().expect("new");
     cluster.join(&learner);
-    let report = wait_for("the births to be known", || {
+    let report = wait_for("the directory ids to be known", || {
         let answer = cluster.network.query(leader, QUERY_MEMBERS, Bytes::new())?;
         let report = Cluster::decode(&answer).expect("a cluster");
         // A directory id is reported before its entry is applied, which gives a nameless member a name.

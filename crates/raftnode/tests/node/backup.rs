@@ -41,7 +41,7 @@ fn founders(config: Config) -> (TestCluster, Vec<u64>) {
 fn start(cluster: &mut TestCluster, id: u64, mut backup: Backup) {
     let (mut store, snapshots) = (MemStore::new(), MemSnapshots::new());
     bootstrap_from_backup(&mut store, &snapshots, id, &cluster.cluster, &mut backup)
-        .expect("founded");
+        .expect("bootstrapped");
     cluster.boot(id, store, snapshots, &Boot::Restart);
 }
 

@@ -185,7 +185,7 @@ impl Site {
         let mut site = Self::default();
         let mut backup = Table { rows: ROWS, applied: 0 };
         bootstrap_from_backup(&mut site.log, &site.store, 1, &founders(1), &mut backup)
-            .expect("founded");
+            .expect("bootstrapped");
         site
     }
 
@@ -403,7 +403,7 @@ impl SnapshotView for Vectored {
 fn vectored_calls_move_all_their_slices() {
     let mut site = Site::default();
     bootstrap_from_backup(&mut site.log, &site.store, 1, &founders(1), &mut Vectored)
-        .expect("founded");
+        .expect("bootstrapped");
 
     // The first start restores the backup, and the second the snapshot that the first has taken.
     for _ in 0..2 {

@@ -116,7 +116,7 @@ fn the_snapshot_of_a_backup_does_not_reset_the_limit() {
     let (mut disk, mut content) = (Disk::default(), Vec::from("one line\n"));
     let recovered =
         bootstrap_from_backup(&mut disk.0, &disk.1, ids[0], &cluster.cluster, &mut content);
-    run(&mut cluster, limited(recovered.expect("founded"), 3), disk);
+    run(&mut cluster, limited(recovered.expect("bootstrapped"), 3), disk);
     add_learners(&cluster, ids[0], 7..8);
     cluster.join(&member(7));
     add_learners(&cluster, ids[0], 8..10);

@@ -157,7 +157,7 @@ fn wait_for_levels(members: &[Member], levels: Levels) {
 /// L1, L8: the status names the member that holds the levels back, and the state machines learn of the level upgrade
 /// between two entries.
 #[test]
-fn levels_rise_when_the_last_member_reads_them() {
+fn levels_are_upgraded_when_the_last_member_reads_them() {
     let network = MemNetwork::new(1);
     let mut members = bootstrap(&founders(&["a", "b", "c"]), &[1, 2, 0], &network);
     members[0].node().propose("before").wait().expect("applied");
@@ -275,7 +275,7 @@ fn founders_begin_at_their_level_and_refuse_others() {
     assert_eq!(
         members[2].node().vitals().commit,
         4,
-        "what it founded alone: three members, a level"
+        "what it bootstrapped alone: three members, a level"
     );
 
     let mut wrong = Member::new();
@@ -356,7 +356,7 @@ fn a_loop_of_ones_own_sees_the_level_of_each_step() {
     let recovered = boot(&mut store, &snapshots, &Boot::New { id, cluster }).expect("it boots");
     let transport = Arc::new(network.endpoint(recovered.identity()));
 
-    // No time passes by itself, so the test says when the levels rise.
+    // No time passes by itself, so the test says when the levels are upgraded.
     let config = config().heartbeat_interval(Duration::ZERO);
     let (node, mut queue) =
         NodeBuilder::new(config, recovered, Box::new(store), Arc::new(snapshots))
@@ -375,7 +375,7 @@ fn a_loop_of_ones_own_sees_the_level_of_each_step() {
         (seen.len() == 1).then_some(())
     });
 
-    wait_for("the rise", || {
+    wait_for("the level upgrade", || {
         node.advance_ticks(1);
         pull(&mut queue, &mut seen);
         (queue.machine_level() == 4).then_some(())

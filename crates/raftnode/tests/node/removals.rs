@@ -102,11 +102,13 @@ fn a_leader_that_connects_while_the_joiner_starts_is_answered() {
     let cluster = TestCluster::new(1, config_without_elections());
     let leader = cluster.ids()[0];
     cluster.elect(leader);
+
     let changes = vec![Change::AddVoter(member(JOINER)), Change::Remove(leader)];
     let _pending = cluster.handle(leader).change_members_jointly(changes);
     let known = wait_for("the joint configuration", || {
         Some(cluster.handle(leader).cluster()).filter(|known| known.member(JOINER).is_some())
     });
+
     let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
     let how = Boot::Join { id: JOINER, cluster: Cluster::clone(&known) };
     let recovered = boot(&mut log, &snapshots, &how).expect("it boots");
@@ -118,6 +120,7 @@ fn a_leader_that_connects_while_the_joiner_starts_is_answered() {
         wait_for("a handshake", || transport.stats().peers.contains_key(&leader).then_some(()));
         Ok(transport)
     });
+
     let joiner = joiner.expect("it starts");
     wait_for("the leader's entries", || (joiner.vitals().applied > 0).then_some(()));
 }

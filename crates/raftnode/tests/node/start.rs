@@ -69,7 +69,7 @@ fn another_log_than_was_booted_is_refused() {
 
     let (recovered, mut other) = (bootstrap(&mut MemStore::new()), MemStore::new());
     bootstrap(&mut other);
-    let refused = start(config(), recovered, other).expect_err("it has another birth");
+    let refused = start(config(), recovered, other).expect_err("it has another directory id");
     assert!(matches!(refused, StartError::NotRecovered), "{refused:?}");
 }
 

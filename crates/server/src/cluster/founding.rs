@@ -4,7 +4,7 @@ use oarlock_membership::Levels;
 
 use crate::exit::{Failure, Kind};
 
-/// The levels of a new cluster, empty or from a backup: the lowest with history and leases. It rises by itself to what
+/// The levels of a new cluster, empty or from a backup: the lowest with history and leases. It is then upgraded to what
 /// its members read.
 ///
 /// They are part of the cluster's id, so no later version may change them: its founders would derive another one.

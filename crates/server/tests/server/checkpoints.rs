@@ -30,6 +30,7 @@ fn leases_keep_their_remaining_time_and_their_renewals_when_all_members_are_kill
         for id in [1, 2] {
             client.must("LeaseGrant", json!({"ID": id, "TTL": 600}))?;
         }
+
         let aged = || {
             let asked = Instant::now();
             let left = left(&cluster.members[0], 1).ok()?;
@@ -37,6 +38,7 @@ fn leases_keep_their_remaining_time_and_their_renewals_when_all_members_are_kill
         };
         let (before, asked) = eventually("the leases have aged", BOUND * 3, aged)?;
         assert_eq!(seconds(&client.must("LeaseKeepAlive", json!({"ID": 2}))?)?, 600);
+
         for member in &mut cluster.members {
             member.kill();
         }

@@ -130,6 +130,7 @@ fn check_config_accepts_a_founder_on_port_0() {
 fn an_error_names_the_variable_that_a_value_came_from() {
     scenario("wrong variables", |scratch| {
         fs::write(scratch.path().join("file"), "")?;
+
         for (line, variable, value) in [
             ("check-config", "ETCD_HEARTBEAT_INTERVAL", "soon"),
             ("check-config", "ETCD_HEARTBEAT_INTERVAL", "900"),

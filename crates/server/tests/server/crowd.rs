@@ -42,12 +42,14 @@ fn idle_connections_do_not_starve_the_log() {
         let mut process = started(scratch, &flags, 180)?;
         let client = Client::new(&flags.client_url(), Duration::from_secs(20))?;
         eventually("a first write", Duration::from_secs(20), || client.put("k", "v").ok())?;
+
         // Some connections do not even fit into the system's queue.
         let address = (Ipv4Addr::LOCALHOST, flags.client_port).into();
         let crowd: Vec<TcpStream> = (0..CROWD)
             .filter_map(|_| TcpStream::connect_timeout(&address, Duration::from_millis(50)).ok())
             .collect();
         assert!(crowd.len() > 20, "only {} got through", crowd.len());
+
         // Writes several segments, each of which is a file to open.
         let value = "v".repeat(1 << 20);
         for key in 0..20 {
@@ -55,6 +57,7 @@ fn idle_connections_do_not_starve_the_log() {
             assert!(wrote.is_ok(), "{key}: {wrote:?}, ended {:?}", process.ended());
         }
         assert_eq!(client.count("k")?, 21);
+
         drop(crowd);
         let another = Client::new(&flags.client_url(), Duration::from_secs(20))?;
         another.put("after", "the crowd")?;
@@ -70,7 +73,7 @@ fn too_few_files_to_begin_with_exit_64() {
         let flags = Flags::new(scratch.path(), "m1")?;
         let mut process = started(scratch, &flags, 100)?;
         assert_eq!(process.wait(Duration::from_secs(20))?.code(), Some(EX_USAGE));
-        assert!(!flags.data_dir.exists(), "nothing was founded");
+        assert!(!flags.data_dir.exists(), "nothing was bootstrapped");
         Ok(())
     });
 }

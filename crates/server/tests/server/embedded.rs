@@ -26,6 +26,7 @@ fn twenty_run_side_by_side_and_leave_nothing_behind() {
         for (number, member) in members.iter().enumerate() {
             assert_eq!(client(member)?.put("k", &number.to_string())?, 2, "a store of its own");
         }
+
         for (number, member) in members.into_iter().enumerate() {
             assert!(member.wait_ready(BOUND));
             assert!(member.wait_ready(Duration::ZERO));
@@ -34,6 +35,7 @@ fn twenty_run_side_by_side_and_leave_nothing_behind() {
             let listed = &client.members()?[0];
             assert_eq!(listed.client_urls, member.endpoints());
             assert_eq!(listed.peer_urls, member.peer_urls());
+
             let dir = member.data_dir().to_owned();
             drop(member);
             assert!(!dir.exists());
@@ -106,11 +108,13 @@ fn a_member_without_a_majority_starts_and_is_not_ready() {
             ];
             MemberConfig::new().flags(words).start()
         };
+
         let first = start(&all[0])?;
         let (begun, wait) = (Instant::now(), Duration::from_millis(300));
         assert!(!first.wait_ready(wait));
         let waited = begun.elapsed();
         assert!(waited >= wait, "{waited:?}");
+
         let second = start(&all[1])?;
         assert!(first.wait_ready(BOUND));
         assert!(second.wait_ready(BOUND));

@@ -94,10 +94,10 @@ fn one(scratch: &Scratch, program: PathBuf) -> Outcome<(Member, Ctl)> {
     Ok((member, ctl))
 }
 
-/// Waits until a new cluster has risen to the level that keeps history.
+/// Waits until a new cluster is upgraded to the level that keeps history.
 fn keeps_history(member: &Member) -> Outcome {
-    let risen = || member.metric("oarlock_machine_level").is_ok_and(|level| level >= 1.0);
-    eventually("machine level 1", BOUND, || risen().then_some(()))
+    let upgraded = || member.metric("oarlock_machine_level").is_ok_and(|level| level >= 1.0);
+    eventually("machine level 1", BOUND, || upgraded().then_some(()))
 }
 
 #[test]
@@ -145,6 +145,7 @@ fn etcdctl_runs_transactions() {
     scenario("etcdctl txn", |scratch| {
         let (_member, ctl) = one(scratch, program)?;
         ctl.prints(&["put", "k", "1"], "OK\n");
+
         let script = scratch.path().join("txn");
         std::fs::write(&script, "value(\"k\") = \"1\"\n\nput k 2\nget k\n\nput k 3\n\n")?;
         let txn = || -> Outcome<String> {
@@ -155,6 +156,7 @@ fn etcdctl_runs_transactions() {
                 .output()?;
             Ok(String::from_utf8_lossy(&output.stdout).into_owned())
         };
+
         let first = txn()?;
         assert!(first.starts_with("SUCCESS\n") && first.contains("k\n2\n"), "{first}");
         assert!(txn()?.starts_with("FAILURE\n"));
@@ -172,12 +174,14 @@ fn etcdctl_reads_the_past_and_compacts_it() {
         for value in ["0", "1", "2", "3"] {
             ctl.prints(&["put", "k", value], "OK\n"); // revisions 2 to 5
         }
+
         ctl.prints(&["get", "k", "--rev=3", "--print-value-only"], "1\n");
         ctl.prints(&["compaction", "--physical", "4"], "compacted revision 4\n");
         ctl.prints(&["get", "k", "--rev=4", "--print-value-only"], "2\n");
         let compacted = "etcdserver: mvcc: required revision has been compacted";
         ctl.fails(&["get", "k", "--rev=3"], compacted);
         ctl.fails(&["compaction", "4"], compacted);
+
         let hashes = ctl.run(&["endpoint", "hashkv"])?;
         assert!(hashes.starts_with(&ctl.endpoints), "{hashes}");
         ctl.prints(
@@ -226,6 +230,7 @@ fn etcdctl_watches_on_when_its_member_is_killed() {
         let mut watch = Running::start(scratch, &ctl, &["watch", "-i"])?;
         watch.types("watch k --rev=1", "")?;
         watch.types("watch l --prefix --rev=1", "")?;
+
         let mut expected = String::new();
         for round in 0..3 {
             for value in 0..5 {
@@ -236,6 +241,7 @@ fn etcdctl_watches_on_when_its_member_is_killed() {
                     watch.has_printed(&expected)?;
                 }
             }
+
             cluster.members[round].kill();
             cluster.members[round].start()?;
         }
@@ -252,11 +258,13 @@ fn etcdctl_mirrors_keys_to_another_cluster() {
         to.start()?;
         let copy = Ctl { program, endpoints: to.flags.client_url() };
         keeps_history(&from)?;
+
         let pairs = |ctl: &Ctl| ctl.run(&["get", "--prefix", ""]);
         for number in 0..30 {
             ctl.run(&["put", &format!("k{number:02}"), "v"])?;
         }
         let all = pairs(&ctl)?;
+
         let _mirror = Running::start(scratch, &ctl, &["make-mirror", &copy.endpoints])?;
         let same = |expected: &str| {
             eventually("the same keys in both clusters", BOUND, || {
@@ -264,6 +272,7 @@ fn etcdctl_mirrors_keys_to_another_cluster() {
             })
         };
         same(&all)?;
+
         ctl.prints(&["del", "k00", "k29"], "29\n");
         ctl.prints(&["put", "new", "v"], "OK\n");
         same("k29\nv\nnew\nv\n")
@@ -303,16 +312,19 @@ fn etcdctl_makes_room_and_clears_the_alarm() {
         member.start()?;
         let ctl = Ctl { program, endpoints: member.flags.client_url() };
         keeps_history(&member)?;
+
         let (client, value) = (member.client()?, "v".repeat(1000));
         let puts = (0..30).take_while(|_| client.put("k", &value).is_ok()).count();
         assert!((10..20).contains(&puts), "{puts} values of 1000 bytes in 20000");
         let alarm = ctl.run(&["alarm", "list"])?;
         assert!(alarm.contains(" alarm:NOSPACE"), "{alarm}");
+
         let latest = (1 + puts).to_string();
         ctl.run(&["compaction", "--physical", &latest])?;
         ctl.run(&["defrag"])?;
         let refused = "etcdserver: mvcc: database space exceeded";
         ctl.fails(&["put", "k", "v"], refused);
+
         assert_eq!(ctl.run(&["alarm", "disarm"])?, alarm);
         ctl.prints(&["put", "k", "v"], "OK\n");
         ctl.prints(&["alarm", "list"], "");

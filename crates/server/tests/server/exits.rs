@@ -57,6 +57,7 @@ fn wrong_flags_exit_64() {
         (&["wal", "verify", "/a", "--data-dir", "/b"], "--data-dir"),
     ] {
         let (code, last) = run(Command::new(BINARY).args(args)).expect("it runs");
+
         assert_eq!((code, last["exit"].as_i64()), (EX_USAGE, Some(EX_USAGE.into())), "{args:?}");
         assert!(
             last["error"].as_str().is_some_and(|error| error.contains(word)),
@@ -161,7 +162,7 @@ fn taken_port_exits_75() {
             last["help"].as_str().is_some_and(|help| help.contains("--listen-client-urls")),
             "{last}"
         );
-        assert!(!flags.data_dir.join("member/wal").exists(), "nothing was founded");
+        assert!(!flags.data_dir.join("member/wal").exists(), "nothing was bootstrapped");
         Ok(())
     });
 }
@@ -211,6 +212,7 @@ fn who_cannot_join_yet_says_whom_it_asks() {
         flags.initial_cluster_state = "existing";
         let mut member = Member::new(scratch, flags)?;
         member.spawn()?;
+
         let expected =
             format!("waiting to join or bootstrap a cluster: http://{nobody} does not answer");
         eventually("it says whom it asks", BOUND, || {
@@ -222,6 +224,7 @@ fn who_cannot_join_yet_says_whom_it_asks() {
             "{}",
             member.log_text()
         );
+
         let log = member.log_text();
         let mut later = log.lines().skip_while(|line| !line.contains(&expected)).skip(1);
         assert!(later.any(|line| line.contains("an etcd cannot be joined")), "{log}");
@@ -248,17 +251,20 @@ fn damaged_log_exits_65_and_names_the_place() {
         served_once(scratch, &flags, 50)?;
         let wal = flags.data_dir.join("member/wal");
         let segment = wal.join("00000001.wal");
+
         let verify = || {
             let mut command = Command::new(BINARY);
             command.args(["wal", "verify", "--data-dir"]).arg(&flags.data_dir);
             command
         };
         assert!(verify().status()?.success(), "whole before");
+
         let mut bytes = std::fs::read(&segment)?;
         let needle = [b'v'; 64];
         let place = bytes.windows(64).position(|window| window == needle).expect("a value");
         bytes[place] ^= 1;
         std::fs::write(&segment, &bytes)?;
+
         for command in [&mut flags.command(Path::new(BINARY)), &mut verify()] {
             let (code, last) = run(command)?;
             assert_eq!((code, last["kind"].as_str()), (EX_DATAERR, Some("damaged")), "{last}");
@@ -278,6 +284,7 @@ fn damage_in_a_left_segment_names_the_place_too() {
         let mut member = Member::new(scratch, flags.clone())?;
         member.start()?;
         let client = member.client()?;
+
         let [segment, next] = [1, 2].map(|n| flags.data_dir.join(format!("member/wal/{n:08}.wal")));
         let large = "v".repeat(500_000);
         for key in 0..60 {
@@ -286,9 +293,11 @@ fn damage_in_a_left_segment_names_the_place_too() {
         assert!(next.exists(), "it has rolled");
         member.process()?.terminate()?;
         assert_eq!(member.process()?.wait(BOUND)?.code(), Some(0));
+
         let mut bytes = std::fs::read(&segment)?;
         bytes[2_000_000] ^= 1;
         std::fs::write(&segment, &bytes)?;
+
         let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
         assert_eq!((code, last["kind"].as_str()), (EX_DATAERR, Some("damaged")), "{last}");
         assert_eq!(last["file"].as_str(), segment.to_str(), "{last}");
@@ -328,6 +337,7 @@ fn data_of_another_member_exits_78() {
             cluster.members[member].kill();
             cluster.members[member].flags.data_dir.clone()
         });
+
         for (member, own, other) in [(0, &dirs[0], &dirs[1]), (1, &dirs[1], &dirs[0])] {
             let member = &mut cluster.members[member];
             member.flags.data_dir.clone_from(other);
@@ -337,6 +347,7 @@ fn data_of_another_member_exits_78() {
             assert!(log.contains("claims the peer URLs of member"), "{log}");
             member.flags.data_dir.clone_from(own);
         }
+
         cluster.start_all()?; // with their own directories, they serve
         cluster.client(0)?.put("k", "v")?;
         Ok(())
@@ -353,6 +364,7 @@ fn a_setting_that_is_misspelt_or_ignored_is_named_at_any_log_level() {
                 command.current_dir(scratch.path()).arg("check-config").arg(word).output()?;
             Ok((output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned()))
         };
+
         for (word, file, code, text) in [
             (&b"--log-level=warning"[..], String::new(), EX_USAGE, "is not a level"),
             (b"--log-level=oarlock_wal,warn", String::new(), 0, ""),

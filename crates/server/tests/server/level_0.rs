@@ -1,4 +1,4 @@
-//! A cluster that is held at machine level 0 behaves as preview 1 did, and keeps history once it has risen.
+//! A cluster that is held at machine level 0 behaves as preview 1 did, and keeps history once it is upgraded.
 
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ async fn with_history(member: &Member) -> Outcome {
 }
 
 #[test]
-fn history_begins_when_the_level_rises() {
+fn history_begins_when_the_level_is_upgraded() {
     scenario("level 0", |scratch| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let mut flags = Flags::new(scratch.path(), "m1")?;

@@ -101,10 +101,12 @@ fn a_member_that_is_never_idle_gives_memory_back() {
             client.put(&format!("k{number}"), &value)?;
         }
         let full = held(&mut member)?;
+
         for number in (0..600).filter(|number| number % 10 != 0) {
             client.delete(&format!("k{number}"))?;
         }
         client.compact(client.put("busy", "")?)?;
+
         let deadline = Instant::now() + Duration::from_secs(60);
         while held(&mut member)? > full / 2.0 {
             assert!(Instant::now() < deadline, "{} of {full} bytes stay", held(&mut member)?);
@@ -164,6 +166,7 @@ fn the_heap_is_trimmed_only_after_memory_was_freed() {
         for number in 0..100 {
             client.put(&format!("k{number}"), &value)?;
         }
+
         let (process, bound) = (member.process()?, Duration::from_secs(60));
         let trims = || process.log_text().matches("trimmed the heap").count();
         let settled = oarlock_tests::eventually("the end of the trims", bound, || {
@@ -171,6 +174,7 @@ fn the_heap_is_trimmed_only_after_memory_was_freed() {
             thread::sleep(Duration::from_millis(2500));
             (trims() == before).then_some(before)
         })?;
+
         for number in (0..100).step_by(2) {
             client.delete(&format!("k{number}"))?;
         }

@@ -222,6 +222,7 @@ fn the_series_of_calls_and_the_types_are_those_of_etcd() {
     scenario("metrics of etcd", |scratch| {
         let (etcd, cluster) = (start_etcd(scratch, program)?, Cluster::start(scratch, 1)?);
         let (theirs, ours) = (Page::of(&etcd)?, Page::of(&cluster.members[0])?);
+
         for name in ["grpc_server_started_total", "grpc_server_handled_total"] {
             let known: BTreeSet<_> = ours.series(name).map(|it| it.0).collect();
             // Later versions of grpc-go have a third method of health, which is not served here.
@@ -230,6 +231,7 @@ fn the_series_of_calls_and_the_types_are_those_of_etcd() {
             assert!(theirs.series(name).count() > 30, "etcd has {name}");
             assert_eq!(series.find(|labels| !known.contains(labels)), None, "{name}");
         }
+
         for (name, kind) in ours.types() {
             // etcd declares this sum as a gauge.
             let theirs =

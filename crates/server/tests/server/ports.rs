@@ -68,6 +68,7 @@ fn port_0_is_logged_and_advertised_as_the_real_one_also_after_a_restart() {
             let more = ["--listen-metrics-urls=http://127.0.0.1:0"];
             let mut member = spawn(scratch, log, "http://127.0.0.1:0", &more)?;
             member.wait_for_log(READY, BOUND)?;
+
             let url = logged(&member, "listening for clients on ");
             let client = Client::new(&url, BOUND)?;
             assert_eq!(client.members()?[0].client_urls, [url]);
@@ -76,6 +77,7 @@ fn port_0_is_logged_and_advertised_as_the_real_one_also_after_a_restart() {
             assert_eq!(http_get(metrics, "/metrics")?.status, 200);
             member.kill();
         }
+
         let fixed = format!("--listen-client-urls=http://127.0.0.1:{}", free_port()?);
         let mut member = spawn(scratch, "third", "http://127.0.0.1:0", &[&fixed])?;
         assert_eq!(member.wait(BOUND)?.code(), Some(EX_USAGE), "{}", member.log_text());
@@ -91,6 +93,7 @@ fn a_unix_socket_is_taken_over_only_from_a_process_that_has_ended() {
         let connect = |member: &Process| {
             UnixStream::connect(Path::new(&format!("/proc/{}/cwd/store:0", member.id())))
         };
+
         for log in ["first", "second"] {
             let mut member = spawn(scratch, log, "unix://store:0", &[])?;
             member.wait_for_log(READY, BOUND)?;
@@ -100,6 +103,7 @@ fn a_unix_socket_is_taken_over_only_from_a_process_that_has_ended() {
             save(scratch, &["--endpoints=unix:store:0"])?;
             member.kill();
         }
+
         fs::write(scratch.path().join("notes"), "mine")?;
         let mut member = spawn(scratch, "third", "unix:notes", &[])?;
         assert_eq!(member.wait(BOUND)?.code(), Some(EX_USAGE), "{}", member.log_text());
@@ -116,11 +120,13 @@ fn a_unixs_socket_demands_tls() {
         let authority = Authority::new("ca")?;
         authority.write_ca(&ca)?;
         authority.issue(&Request::new(["localhost"]))?.write(&cert, &key)?;
+
         let more = ["--cert-file=cert", "--key-file=key", "--trusted-ca-file=ca"];
         let mut member = spawn(scratch, "log", "unixs://store", &more)?;
         member.wait_for_log(READY, BOUND)?;
         let connect = || UnixStream::connect(format!("/proc/{}/cwd/store", member.id()));
         assert!(health(connect()?).unwrap_or_default().is_empty());
+
         let tls = Tls::load(TlsOptions::new(cert, key).trusted_ca(ca))?;
         let config: Arc<_> = tls.dialler().expect("it trusts a CA");
         let session = rustls::ClientConnection::new(config, "localhost".try_into()?)?;
@@ -139,12 +145,14 @@ fn with_ports_for_http_each_port_serves_one_protocol() {
         member.wait_for_log(READY, BOUND)?;
         let grpc = logged(&member, "listening for clients on ");
         let http = logged(&member, "listening for HTTP on ");
+
         Client::new(&grpc, BOUND)?.put("k", "v")?;
         Client::new(&http, BOUND)?.put("k", "v").expect_err("no gRPC");
         for path in ["/health", "/version", "/metrics"] {
             assert_eq!(http_get(port(&http)?, path)?.status, 200, "{path}");
             assert_eq!(http_get(port(&grpc)?, path)?.status, 404, "{path}");
         }
+
         let mut socket = TcpStream::connect(("127.0.0.1", port(&http)?))?;
         let head = "POST /v3/kv/range HTTP/1.0\r\nContent-Length: 14\r\n\r\n";
         write!(socket, r#"{head}{{"key":"aw=="}}"#)?;

@@ -98,12 +98,14 @@ fn plan_is_shown_without_being_carried_out() {
         let mut rescue = Command::new(BINARY);
         rescue.args(["rescue", "--dry-run", "--data-dir"]).arg(&survivor.flags.data_dir);
         survivor.flags.extra = vec!["--force-new-cluster".into(), "--dry-run".into()];
+
         // Files that opening for writing would remove, and a lock that would prevent it.
         let member = survivor.flags.data_dir.join("member");
         std::fs::write(member.join("wal/000000ff.tmp"), "being prepared")?;
         std::fs::write(member.join(format!("snap/{:016x}-{:016x}.snap.tmp", 1, 1)), "unfinished")?;
         let before = contents(&member)?;
         let lock = RealVfs.lock(&member.join("wal/LOCK"))?;
+
         for command in [&mut rescue, &mut survivor.flags.command(Path::new(BINARY))] {
             let shown = stdout(command)?;
             let json: serde_json::Value =
@@ -113,6 +115,7 @@ fn plan_is_shown_without_being_carried_out() {
         }
         drop(lock);
         assert!(contents(&member)? == before, "looking has changed something");
+
         survivor.flags.extra.clear();
         cluster.start_all()?;
         assert_eq!(cluster.client(0)?.members()?.len(), 3, "nothing was changed");

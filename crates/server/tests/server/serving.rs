@@ -30,12 +30,14 @@ fn what_was_written_is_there_after_kill_and_after_stop() {
                 assert!(written > revision);
                 revision = written;
             }
+
             if round == 1 {
                 member.process()?.terminate()?;
                 assert_eq!(member.process()?.wait(BOUND)?.code(), Some(0), "{}", member.log_text());
             } else {
                 member.kill();
             }
+
             member.start()?;
             assert_eq!(member.client()?.prefix("")?.kvs.len(), 20 * (round + 1));
             assert_eq!(member.client()?.get("0/0")?.expect("written").mod_revision, 2);
@@ -69,6 +71,7 @@ fn http_answers_beside_grpc() {
         let member = one(scratch, &[])?;
         let port = member.flags.client_port;
         member.client()?.put("k", "v")?;
+
         let health = http_get(port, "/health")?;
         assert_eq!(
             (health.status, health.body.as_str()),
@@ -79,6 +82,7 @@ fn http_answers_beside_grpc() {
         // Patroni splits the version at the dots, and parses each part as a number.
         assert_eq!(version["etcdserver"], "3.5.30");
         assert_eq!(version["etcdcluster"], "3.5.0");
+
         assert_eq!(member.metric("etcd_server_has_leader")?, 1.0);
         assert_eq!(member.metric("etcd_server_is_leader")?, 1.0);
         assert!(member.metric("etcd_server_proposals_applied_total")? >= 2.0);
@@ -87,6 +91,7 @@ fn http_answers_beside_grpc() {
             serde_json::from_str(&http_get(port, "/debug/raft/status")?.body)?;
         assert_eq!(status["raft"]["role"], "leader");
         assert_eq!(status["kv"]["revision"], 2);
+
         assert_eq!(http_get(port, "/nothing")?.status, 404);
         assert_eq!(http_get(port, "/readyz")?.status, 200);
         assert_eq!(http_get(port, "/v3/kv/range")?.status, 405, "the JSON API takes POST alone");

@@ -75,6 +75,7 @@ fn a_terminal_gets_commands_that_work() {
         );
         let mut member = on_terminal(&script, scratch.path(), &line)?;
         member.wait_for_log("endpoint status -w table", BOUND)?;
+
         let log = member.log_text();
         let lines: Vec<_> =
             log.lines().filter_map(|line| line.strip_prefix("  etcdctl ")).collect();
@@ -83,6 +84,7 @@ fn a_terminal_gets_commands_that_work() {
             etcdctl(&program, &client, &line.split_whitespace().collect::<Vec<_>>())?;
         }
         assert_eq!(etcdctl(&program, &client, &["get", "greeting"])?, "greeting\nhello\n");
+
         member.tell("\x03")?; // Ctrl-C
         assert!(member.wait(BOUND)?.success());
         Ok(())

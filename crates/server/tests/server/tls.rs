@@ -262,6 +262,7 @@ fn a_member_makes_a_certificate_for_itself() {
         .into();
         let mut member = Member::new(scratch, flags)?;
         member.start()?;
+
         let cert = member.flags.data_dir.join("fixtures/client/cert.pem");
         let made = fs::read_to_string(&cert)?;
         for _ in 0..2 {

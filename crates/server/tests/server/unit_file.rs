@@ -53,8 +53,10 @@ fn the_data_of_a_real_etcd_is_refused_and_left_alone() {
         eventually("etcd serves", BOUND, || healthy(flags.client_port).then_some(()))?;
         real.terminate()?;
         real.wait(BOUND)?;
+
         let before = files(&flags.data_dir)?;
         assert!(before.keys().any(|path| path.ends_with("member/snap/db")), "{before:?}");
+
         for state in ["new", "existing"] {
             let flags = Flags { initial_cluster_state: state, ..flags.clone() };
             let (code, last) = run(&mut flags.command(Path::new(BINARY)))?;
@@ -83,7 +85,7 @@ fn the_default_directory_of_etcd_is_not_passed_over() {
             run(command.env_clear().current_dir(scratch.path()).args(["-name", "m1"]))?;
         assert_eq!(code, Some(EX_USAGE), "{last}");
         assert_eq!(last["file"], "m1.etcd/member/snap/db");
-        assert!(!scratch.path().join("m1.oarlock").exists(), "nothing was founded");
+        assert!(!scratch.path().join("m1.oarlock").exists(), "nothing was bootstrapped");
         Ok(())
     });
 }
@@ -131,21 +133,25 @@ fn systemd_is_told_once_the_ports_answer_without_a_quorum() {
         let name = format!("oarlock-tests-{}", std::process::id());
         let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
         manager.set_read_timeout(Some(BOUND))?;
+
         let mut flags = Flags::new(scratch.path(), "m1")?;
         let others = ["m2", "m3"].map(|name| Flags::new(scratch.path(), name));
         for other in others {
             flags.initial_cluster += &format!(",{}", other?.as_initial());
         }
         flags.extra.push("--bootstrap-with-majority".into());
+
         let mut command = flags.command(Path::new(BINARY));
         command.env("NOTIFY_SOCKET", format!("@{name}"));
         let mut first = Process::spawn("m1", &mut command, &scratch.path().join("m1.log"))?;
+
         let mut message = [0; 100];
         let length =
             manager.recv(&mut message).map_err(|_| first.failure("told systemd nothing"))?;
         assert_eq!(message[..length].trim_ascii_end(), b"READY=1");
         let health = http_get(flags.client_port, "/health")?;
         assert_eq!(health.status, 503, "there is no quorum: {}", health.body);
+
         first.terminate()?;
         assert_eq!(first.wait(BOUND)?.code(), Some(0));
         Ok(())

@@ -52,10 +52,10 @@ fn start(scratch: &Scratch, extra: &[&str]) -> Outcome<Member> {
     Ok(member)
 }
 
-/// Waits until the cluster has risen to the level that has users.
+/// Waits until the cluster is upgraded to the level that has users.
 pub(crate) fn await_level(member: &Member) -> Outcome {
-    let has_risen = || member.metric("oarlock_machine_level").is_ok_and(|level| level >= 3.0);
-    eventually("machine level 3", BOUND, || has_risen().then_some(()))
+    let is_upgraded = || member.metric("oarlock_machine_level").is_ok_and(|level| level >= 3.0);
+    eventually("machine level 3", BOUND, || is_upgraded().then_some(()))
 }
 
 /// The etcd on the `PATH`, if it checks all that 3.5.30 does. Earlier ones leave many calls open.

@@ -138,16 +138,19 @@ fn a_restore_writes_the_log_into_a_directory_that_holds_none() {
             let output = command.current_dir(scratch.path()).arg("snapshot").args(words).output();
             output.map(|output| output.status.code())
         };
+
         member.start()?;
         let (clients, peers) = (member.flags.client_url(), member.flags.peer_url());
         assert_eq!(snapshot(&["save", "backup", "--endpoints", &clients])?, Some(0));
         member.kill();
+
         let restore = |wal_dir| {
             let own = ["--name=m1", "--initial-advertise-peer-urls", &peers, "--wal-dir", wal_dir];
             snapshot(&[&["restore", "backup", "--data-dir=restored"], &own[..]].concat())
         };
         assert_eq!(restore("old")?, Some(EX_USAGE));
         assert_eq!(restore("new")?, Some(0));
+
         member.flags.data_dir = scratch.path().join("restored");
         is_refused(&mut member, "m1.oarlock, and not of")?;
         give(&mut member, &new);

@@ -290,10 +290,12 @@ fn a_log_of_which_nothing_can_be_kept_says_what_else_to_do() {
         log.close()?;
         let (code, text) = output(&["dump"], &dir)?;
         assert!(code == Some(0) && text.contains("checkpoint: no metadata;"), "{code:?} {text}");
+
         let segment = dir.join("00000001.wal");
         let mut bytes = std::fs::read(&segment)?;
         bytes[12_300] ^= 1;
         std::fs::write(&segment, &bytes)?;
+
         let (code, text) = output(&["repair"], &dir)?;
         assert_eq!(code, Some(EX_DATAERR), "{text}");
         let last = last_json(&text);
@@ -314,12 +316,15 @@ fn a_file_that_was_cut_is_not_repaired_in_passing() {
             client.put(&format!("k{key:02}"), &"v".repeat(20_000))?;
         }
         member.kill();
+
         let dir = member.flags.data_dir.clone();
         let segment = dir.join("member/wal/00000001.wal");
         std::fs::OpenOptions::new().write(true).open(&segment)?.set_len(300_000)?;
+
         let (code, text) = output(&["repair"], &dir)?;
         assert_eq!(code, Some(1), "{text}");
         assert!(text.contains("at least") && text.contains("--apply --accept-loss"), "{text}");
+
         let (code, text) = output(&["repair", "--apply"], &dir)?;
         assert_eq!(code, Some(EX_DATAERR), "{text}");
         assert_eq!(std::fs::metadata(&segment)?.len(), 300_000, "nothing was changed");

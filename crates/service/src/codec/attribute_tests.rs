@@ -56,7 +56,8 @@ fn check<Old: Serialize + DeserializeOwned, New: Serialize + DeserializeOwned>(
     values: impl Iterator<Item = Old>,
 ) {
     let name = std::any::type_name::<New>();
-    let (mut finds_alias, mut loses_on_the_way_back) = (false, false);
+    let mut finds_alias = false;
+    let mut loses_on_the_way_back = false;
 
     for old in values {
         let body = &encode(Vec::new(), &old).expect("it encodes");

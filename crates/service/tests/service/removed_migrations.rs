@@ -63,7 +63,7 @@ fn the_warning_of_a_skipped_migration_goes_by_the_version_in_force() {
 
         let (released, warnings) = deposit::<42>(other.at(0).found(&other.urls));
         assert_eq!(warnings, SKIPPED, "V12: the program's own snapshot");
-        wait_for("the rise", || (released.handle().levels().machine == 42).then_some(()));
+        wait_for("the level upgrade", || (released.handle().levels().machine == 42).then_some(()));
         released.propose(7).wait().expect("the commit of the rise is written with it");
         drop(released);
         let warnings = deposit::<42>(other.at(0).found(&other.urls)).1;

@@ -108,7 +108,7 @@ fn commands_wait_for_the_new_version_once_stored_data_shows_an_alias() {
 }
 
 #[test]
-fn a_member_that_has_read_no_snapshot_takes_none_until_the_version_rises() {
+fn a_member_that_has_read_no_snapshot_takes_none_until_the_version_is_upgraded() {
     let (sites, other) = (stored(Some("a"), Snapshot::None), Sites::new(1));
     let backup = sites.root.path().join("backup");
 
@@ -159,7 +159,7 @@ fn an_upgrade_that_cannot_be_checked_starts_only_if_the_constant_names_its_versi
         drop(sites.found::<List<Old, 0>>(1));
 
         let meant = sites.found::<List<Timed, 2, 2>>(1).remove(0);
-        wait_for("the rise", || (meant.cluster_version() == 2).then_some(()));
+        wait_for("the level upgrade", || (meant.cluster_version() == 2).then_some(()));
         meant
             .propose(Timed { mail: None, since: SystemTime::UNIX_EPOCH })
             .wait()

@@ -210,7 +210,7 @@ fn a_field_of_a_command_in_the_log_is_checked_before_the_member_runs() {
 fn a_declared_removal_passes_and_a_version_that_was_reached_is_never_refused() {
     let sites = with_mail(1);
     let node = alone::<Removed>(&sites).expect("it is declared");
-    wait_for("the rise", || (node.handle().levels().machine == 1).then_some(()));
+    wait_for("the level upgrade", || (node.handle().levels().machine == 1).then_some(()));
     drop(node);
     assert_eq!(
         state(&alone::<Renamed>(&sites).expect("the snapshot still has the field")).email,
@@ -275,7 +275,7 @@ fn a_migration_waits_for_the_library_level_and_holds_back_its_commands() {
     let sites = with_mail(1);
     let setup = sites.at::<Migrated>(0).config(|it| it.max_levels(Levels::new(5, 1)));
     let node = started(setup.found(&sites.urls));
-    wait_for("the rise", || (node.handle().levels().machine == 1).then_some(()));
+    wait_for("the level upgrade", || (node.handle().levels().machine == 1).then_some(()));
     let held = node.with_timeout(Duration::from_millis(300)).propose("new".into()).wait();
     assert!(matches!(held, Err(Error::Version { .. })), "V9: {held:?}");
     fails(held, "without migrations");

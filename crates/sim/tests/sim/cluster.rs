@@ -197,6 +197,7 @@ fn another_process_has_the_same_traces() {
             .env("TMPDIR", folder.path())
             .output()
             .expect("the test program starts");
+
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let traces = text.lines().filter(|line| line.starts_with("trace ")).map(str::to_owned);
         let mut traces: Vec<String> = traces.collect();
@@ -204,6 +205,7 @@ fn another_process_has_the_same_traces() {
         traces[..6].sort(); // the order in which the threads have ended
         traces
     };
+
     assert_eq!(traces("1", "Asia/Kathmandu", "C"), traces("3", "UTC", "de_DE.UTF-8"));
 }
 
@@ -346,9 +348,9 @@ fn what_a_leader_decides_counts_in_its_term_or_never() {
 /// Members of different versions side by side: some are upgraded, some are taken back, and some programs turn out to be
 /// too old.
 #[test]
-fn levels_rise_while_members_run_different_versions() {
+fn levels_are_upgraded_while_members_run_different_versions() {
     let (mut upgrades, mut level_upgrades, mut too_old) = (0, 0, 0);
-    let seeds = 30; // the number of rises varies too much among fewer
+    let seeds = 30; // the number of level upgrades varies too much among fewer
     for seed in 0..seeds {
         let simulation = simulation(seed).members(3).faults([Fault::Levels, Fault::Members]);
         let outcome = simulation.run().unwrap_or_else(|failure| panic!("{failure}"));
@@ -358,7 +360,7 @@ fn levels_rise_while_members_run_different_versions() {
     }
     assert!(
         upgrades > seeds && level_upgrades > seeds && too_old > seeds / 3,
-        "{upgrades} upgrades, {level_upgrades} rises, {too_old} programs too old"
+        "{upgrades} upgrades, {level_upgrades} level upgrades, {too_old} programs too old"
     );
 }
 

@@ -232,6 +232,7 @@ mod tests {
         ] {
             assert!(matches!(PeerUrl::parse(url), Err(PeerError::BadUrl { .. })), "{url:?}");
         }
+
         assert_matches!(PeerUrl::parse_all(7, &[]), Err(PeerError::NoUrl { id: 7 }));
     }
 

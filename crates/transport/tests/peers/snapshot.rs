@@ -177,12 +177,14 @@ fn a_receiver_that_says_nothing_is_given_up() {
         let (one, _) = tcp_member(1, TcpOptions::new().snapshot_timeout(timeout));
         let (two, second) = tcp_member(2, TcpOptions::new());
         one.add_peer(2, &[url(&two)]).expect("a good peer");
+
         let (release, held) = std::sync::mpsc::channel::<()>();
         let held = parking_lot::Mutex::new(held);
         *second.after_snapshot.lock() = Box::new(move || {
             let _ = held.lock().recv();
             Ok(())
         });
+
         let result = send(&one, 3, Cursor::new(b"abc"));
         drop(release);
         match result {

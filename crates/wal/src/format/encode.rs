@@ -316,18 +316,21 @@ mod tests {
             (5..).zip(lens).map(|(index, len)| Entry::new(index, 2, 1, payload(len))).collect();
         let state = HardState { term: 2, vote: 1, commit: 5 };
         let batch = Batch { hard_state: Some(state), ..Batch::of(&entries) };
+
         let [copied, shared] = [false, true].map(|share| {
             let mut staging = Staging::default();
             let mut encoder =
                 Encoder::new(&mut staging, key, first_frame(SEGMENT), PREVIOUS_CRC, Lsn::default());
             encoder.batch(&batch, share);
             let end = encoder.end();
+
             let pieces = staging.pieces(&entries);
             assert_eq!(pieces.len(), if share { 2 * 3 + 1 } else { 1 });
             let bytes = pieces.iter().flat_map(|piece| piece.iter().copied()).collect::<Vec<_>>();
             assert_eq!((bytes.len(), bytes.len() as u64), (staging.len(), batch_len(&batch)));
             (bytes, end, staging.offsets().to_vec(), staging.whole().is_some())
         });
+
         assert_eq!((&copied.0, copied.1, &copied.2), (&shared.0, shared.1, &shared.2));
         assert_eq!((copied.3, shared.3), (true, false));
     }

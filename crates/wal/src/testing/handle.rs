@@ -177,7 +177,8 @@ fn check_unused(machine: &Machine, path: &Path) -> io::Result<()> {
 
 fn rename(machine: &mut Machine, from: &Path, to: &Path) -> io::Result<()> {
     find(machine, from)?;
-    let ((dir, from), (other, to)) = (split(from)?, split(to)?);
+    let (dir, from) = split(from)?;
+    let (other, to) = split(to)?;
     if dir != other {
         return Err(io::Error::new(
             io::ErrorKind::Unsupported,

@@ -82,6 +82,7 @@ fn relative_paths_work_below_a_closed_parent_and_stay_there() {
             let [top, elsewhere] = [(); 2].map(|()| tempfile::tempdir().expect("tempdir"));
             let home = top.path().join("service/home");
             enter(&home);
+
             while_closed(top.path(), || {
                 drop(options().create(dir.join("wal"), b"").expect("creates"));
                 let log = options().open(dir.join("wal")).expect("opens");
@@ -90,6 +91,7 @@ fn relative_paths_work_below_a_closed_parent_and_stay_there() {
                 fill_and_release(&log);
                 snapshots.create(7, 1).and_then(|writer| writer.commit()).expect("writes");
             });
+
             let dir = home.join(dir);
             assert_eq!(options().open(dir.join("wal")).expect("opens").last_index(), 40);
             assert_eq!(SnapshotStore::open(dir.join("snap")).expect("opens").list().len(), 1);
@@ -194,12 +196,15 @@ fn a_log_gives_up_its_maps_when_space_is_short_and_maps_again_later() {
                 log.entry(121).expect("reads");
             }
         };
+
         read_often();
         assert_eq!(maps(), 1, "only the segment in use is mapped");
+
         for index in 1..=120 {
             log.entry(index).expect("reads");
         }
         assert_eq!(maps(), 0, "the maps are given up");
+
         read_often();
         assert_eq!(maps(), 1, "the shortage has passed");
     });

@@ -141,11 +141,13 @@ fn appends_reads_and_status_calls_wait_for_no_sync() {
     for call in [Call::Sync, Call::Idle, Call::Finish] {
         let scene = &Scene::new();
         scene.log.prepare().expect("prepares");
+
         let (done, ended) = mpsc::channel();
         thread::scope(|scope| {
             let held = scene.disk.hold_syncs();
             scope.spawn(|| scene.call(call).expect("no fault"));
             assert!(held.wait_for(1, WAIT_TIMEOUT));
+
             scope.spawn(|| {
                 let log = &scene.log;
                 for (index, len) in [(WRITTEN + 1, 10), (WRITTEN + 2, 15_000)] {

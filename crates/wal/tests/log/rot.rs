@@ -360,6 +360,7 @@ fn a_segment_cut_at_any_length_is_refused() {
 fn a_sector_zeroed_or_stale_is_refused_or_harmless() {
     let sample = sample();
     let (mut tried, mut refused) = (0, 0);
+
     for &number in &sample.segments {
         let bytes = sample.disk.contents(segment(number)).expect("there");
         for sector in 0..bytes.len() / SECTOR {
@@ -375,6 +376,7 @@ fn a_sector_zeroed_or_stale_is_refused_or_harmless() {
             }
         }
     }
+
     assert!(tried > sample.segments.len() * 64 && refused > 100, "{tried}, {refused}");
     print_counts("sectors zeroed or stale", tried, refused);
 }

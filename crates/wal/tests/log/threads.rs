@@ -267,11 +267,13 @@ fn a_closed_log_refuses_its_other_handles() {
 fn closing_waits_for_a_preparation() {
     let disk = SimDisk::new();
     let log = options(&disk).create(DIR, b"").expect("creates");
+
     let held = disk.hold_syncs();
     thread::scope(|scope| {
         let maintainer = log.clone();
         let preparing = scope.spawn(move || maintainer.prepare());
         assert!(held.wait_for(1, TIMEOUT), "a segment is being synced");
+
         let closing = scope.spawn(move || log.close());
         let deadline = Instant::now() + Duration::from_millis(200);
         while Instant::now() < deadline {
@@ -279,10 +281,12 @@ fn closing_waits_for_a_preparation() {
             thread::yield_now();
         }
         assert_matches!(reopen(&disk), Err(Error::Locked { .. }));
+
         drop(held);
         preparing.join().expect("no panic").expect("prepares");
         closing.join().expect("no panic").expect("closes");
     });
+
     assert_eq!(reopen(&disk).expect("opens").stats().segments, 3);
 }
 
@@ -471,6 +475,7 @@ fn two_releases_at_once_leave_no_hole() {
         append(&log, &Batch::of(&full_segment(first, 1)));
     }
     append(&log, &Batch::compact(SnapshotMark::new(45, 1, "")));
+
     thread::scope(|scope| {
         let one = scope.spawn(|| log.release(21));
         wait_until("the first release", || pausing.reached.load(Ordering::SeqCst));
@@ -479,6 +484,7 @@ fn two_releases_at_once_leave_no_hole() {
         while !two.is_finished() && Instant::now() < end {
             thread::sleep(Duration::from_millis(5)); // time enough for the second one to overtake
         }
+
         let opened = reopen(&disk.after(Unsynced::Lost)).map(|log| log.last_index());
         pausing.resume.store(true, Ordering::SeqCst);
         for done in [one, two] {
@@ -486,5 +492,6 @@ fn two_releases_at_once_leave_no_hole() {
         }
         assert_eq!(opened.expect("no hole"), 50);
     });
+
     assert_eq!(log.first_index(), 41);
 }

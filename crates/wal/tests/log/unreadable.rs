@@ -97,12 +97,14 @@ fn a_segment_without_any_readable_block_is_damage() {
 fn an_outage_of_any_length_is_not_damage() {
     let (whole, _) = written(false);
     options(&whole).plan_repair(DIR).expect("reads");
+
     for first in 1..=whole.count(Op::Read) {
         for failures in [1, 2, 3, 4, 7, 20, 1000] {
             let disk = whole.fork();
             for nth in first..first + failures {
                 disk.fail_nth(Op::Read, nth, Fault::Io);
             }
+
             match options(&disk).plan_repair(DIR) {
                 Ok(plan) => {
                     assert_eq!(plan.remedy, Remedy::Nothing, "W16: reads fail from {first}");

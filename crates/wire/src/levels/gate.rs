@@ -1,4 +1,4 @@
-//! Decides which peers are admitted, what is sent to them, and when the levels can rise.
+//! Decides which peers are admitted, what is sent to them, and when the levels can be upgraded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_rise_only_while_every_member_is_connected_and_reads_them() {
+    fn levels_are_upgraded_only_while_every_member_is_connected_and_reads_them() {
         let members = BTreeSet::from([1, 2, 3]);
         let mut gate = LevelGate::new(TWO, LevelUpgrades::default());
         gate.admit(2, 1, TWO).expect("nothing is asked for");

@@ -127,11 +127,13 @@ proptest! {
         conf_state.set_voters_outgoing(outgoing);
         conf_state.set_learners_next(next);
         conf_state.auto_leave = auto_leave;
+
         let mut snapshot = Snapshot::default();
         snapshot.set_data(convert::to_raft(data.into()));
         (snapshot.mut_metadata().index, snapshot.mut_metadata().term) = place;
         snapshot.mut_metadata().set_conf_state(conf_state);
         message.set_snapshot(snapshot);
+
         let envelope = encode_snapshot(&message, len).expect("within the limits");
         prop_assert_eq!((envelope.to, envelope.len), (message.to, len));
         prop_assert_eq!(decode_snapshot(envelope.head.clone()).expect("just encoded"), message);

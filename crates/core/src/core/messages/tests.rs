@@ -370,7 +370,7 @@ fn hostile() -> Vec<(&'static str, To, Message, bool)> {
             false,
         ),
         (
-            "a snapshot wish from the future",
+            "a wanted snapshot from the future",
             Leader,
             with(MsgAppendResponse, 3, |m| (m.reject, m.request_snapshot) = (true, 500)),
             false,

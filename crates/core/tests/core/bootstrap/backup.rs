@@ -51,6 +51,7 @@ fn a_founder_begins_with_the_backup_and_nothing_else() {
             assert!(head.cluster.removed().is_empty(), "nobody counts as removed");
             assert_eq!((&head.window, &head.directory_ids), (&Window::new(), &BTreeMap::new()));
             assert_eq!(first.levels(), founders.levels());
+
             place.crash();
             let again = place.boot(&Boot::Restart).expect("all of it was synced");
             assert_eq!((first.incarnation, again.incarnation), (1, 2));

@@ -18,7 +18,7 @@ use crate::bootstrap::place::{Place, founders};
 
 fn metadata_of(cluster: &Cluster) -> Metadata {
     Metadata {
-        id: cluster.members().next().expect("founded").id,
+        id: cluster.members().next().expect("bootstrapped").id,
         cluster_id: cluster.id(),
         directory_id: 7,
         incarnation: 1,

@@ -80,7 +80,7 @@ fn each_start_is_a_new_life_of_the_same_directory_id() {
     });
     let directory_ids: std::collections::BTreeSet<_> =
         (0..50).map(|_| Place::memory().bootstrap(1).directory_id).collect();
-    assert_eq!(directory_ids.len(), 50, "another directory is another birth");
+    assert_eq!(directory_ids.len(), 50, "another directory has another id");
 }
 
 /// A power cut after every single change to the disk, with several patterns of lost writes.

@@ -42,7 +42,7 @@ fn the_record_of_a_restore_outlasts_restarts_and_rescues() {
             &cluster,
             content.as_mut().map(|it| it as _),
         )
-        .expect("founded");
+        .expect("bootstrapped");
         begin_restore(&mut log, 1).expect("written");
 
         let rescue = Standalone::new(UncommittedTail::Keep);

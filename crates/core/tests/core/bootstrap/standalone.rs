@@ -118,6 +118,7 @@ fn a_member_that_joined_a_rescued_cluster_can_be_rescued_in_its_turn() {
     on_every_store(|place| {
         survivor(place);
         let first = place.boot(&Boot::Standalone(KEEP)).expect("it can be rescued");
+
         let joiner = Member::joining(["http://127.0.0.1:9"], 5);
         let (next, term) = (first.last_index + 1, first.hard_state.term);
         let joined = change(next, term, &ChangeEntry::new(Change::AddVoter(joiner.clone())));
@@ -128,6 +129,7 @@ fn a_member_that_joined_a_rescued_cluster_can_be_rescued_in_its_turn() {
             hard_state: Some(hard_state(term, 0, next)),
             ..LogBatch::default()
         });
+
         let second = place.boot(&Boot::Standalone(KEEP)).expect("so can this one");
         assert_eq!(second.rescue_epoch, 2);
         assert_eq!(second.rescued.clone().map(|plan| plan.removed), Some(vec![first.id]));
@@ -252,6 +254,7 @@ fn a_joint_configuration_is_left_first() {
     use oarlock_membership::record::ConfChangeTransition;
     on_every_store(|place| {
         let id = place.bootstrap(3).id;
+
         let others: Vec<_> =
             founders(3).members().map(|member| member.id).filter(|other| *other != id).collect();
         let joint = ChangeEntry::joint(
@@ -266,6 +269,7 @@ fn a_joint_configuration_is_left_first() {
             hard_state: Some(hard_state(1, 0, 4)),
             ..LogBatch::default()
         });
+
         let recovered = place.boot(&Boot::Standalone(KEEP)).expect("it can be rescued");
         let mut node = PlainNode::begin(&recovered, place.open().0.reader());
         assert!(node.run(place, MAX_TICKS));

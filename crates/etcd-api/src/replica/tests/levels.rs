@@ -1,4 +1,4 @@
-//! The state machine before and after its level rises.
+//! The state machine before and after its level is upgraded.
 
 use oarlock_kv::pb::{Compaction, Grant, PutRequest};
 

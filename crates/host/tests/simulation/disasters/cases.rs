@@ -62,7 +62,7 @@ fn interrupt(site: &mut Site, holds: impl Fn(&Site) -> bool) {
 fn founders_with_different_backups_refuse_each_other() {
     let mut site = Site::new(3, 1);
     for (host, keys) in [(1, &[5, 6][..]), (2, &[5, 6]), (3, &[5])] {
-        site.host(host).restore(1, 1..=3, 0, &mut backup(keys)).expect("it is founded");
+        site.host(host).restore(1, 1..=3, 0, &mut backup(keys)).expect("it is bootstrapped");
     }
     site.command(1, 1, &[7]);
     site.steps(100);
@@ -261,14 +261,14 @@ fn a_group_whose_other_voter_was_removed_is_rescued_without_a_lost_host() {
 #[test]
 fn a_founder_that_has_yet_to_start_counts_for_the_majority() {
     let mut site = Site::new(3, 1);
-    site.host(1).restore(1, 1..=3, 0, &mut backup(&[5])).expect("it is founded");
+    site.host(1).restore(1, 1..=3, 0, &mut backup(&[5])).expect("it is bootstrapped");
     assert_eq!(winners(&site.plan(1).expect("all answer")), [], "(H17)");
     let (outcome, refused) = (site.rescue(1), [(1, Obstacle::NotStarted { host: 2 })]);
     assert!(
         matches!(&outcome, Err(Error::NotRescued { groups }) if *groups == refused),
         "{outcome:?} (H17)"
     );
-    site.host(2).restore(1, 1..=3, 0, &mut backup(&[5])).expect("it is founded");
+    site.host(2).restore(1, 1..=3, 0, &mut backup(&[5])).expect("it is bootstrapped");
     assert_eq!(winners(&site.rescue(1).expect("all answer")), []);
     assert!(site.leader(1).is_some());
 }
@@ -528,7 +528,7 @@ fn a_rescue_of_many_groups_batches_its_messages_and_syncs() {
     let mut site = Site::new(2, 1);
     for (host, group) in (1..=2).flat_map(|host| (1..=300).map(move |group| (host, group))) {
         let mut backup = Shard { range: group..group + 1, keys: [group].into() };
-        site.host(host).restore(group, 1..=2, 0, &mut backup).expect("it is founded");
+        site.host(host).restore(group, 1..=2, 0, &mut backup).expect("it is bootstrapped");
     }
     site.until("all have a leader", |it| it.host(1).status().leaderless == 0);
     site.steps(20);

@@ -331,6 +331,7 @@ fn a_host_that_refuses_a_parent_overlapping_its_child_reports_the_split_to_the_p
         site.command(1, PARENT, &[MIDDLE, CHILD]);
         site.command(1, CHILD, &[KEY + 2]);
         commit_and_stop(&mut site, &[2], CHILD, &[75, GRANDCHILD]);
+
         silence(&mut site, 1, CHILD);
         silence(&mut site, 1, GRANDCHILD);
         skip_split_on_host_3(&mut site);
@@ -338,6 +339,7 @@ fn a_host_that_refuses_a_parent_overlapping_its_child_reports_the_split_to_the_p
         if has_empty_parent {
             start_empty_on_host_3(&mut site, CHILD);
         }
+
         site.lose(&[1]);
         site.start(2);
         assert_child_serves(&mut site, 3);

@@ -74,10 +74,12 @@ fn a_follower_is_no_longer_reported_as_stuck_once_it_has_caught_up_or_left() {
         site.steps(10);
         site.command(1, PARENT, &[7]);
         site.until("it is stuck", |_| leader.followers_stuck().contains_key(&2));
+
         if is_removed {
             site.wait(leader.change_members(Change::Remove(2))).expect("a majority is healthy");
         }
         site.steps(delay);
+
         site.stalled.clear();
         site.start(2);
         site.until("the report ends (H24)", |_| leader.followers_stuck().is_empty());

@@ -202,7 +202,7 @@ fn a_store_that_keeps_only_the_latest_revision_is_watched_from_there_on() {
     assert_eq!(script.shared.with(Store::size).pinned_bytes, 0, "nothing is kept any more");
 
     // An image of such a store does not hold the changes of its revision: the revision that is named is one that a new
-    // watch can begin at. The same holds after the level has risen.
+    // watch can begin at. The same holds after the level is upgraded.
     let mut image = Vec::new();
     script.shared.with(|store| store.write_image(0, &mut image)).expect("memory");
     for level in [Level::NoHistory, Level::History] {

@@ -18,7 +18,7 @@ use crate::log;
 pub(crate) struct FingerprintRequest {
     /// The index of the entry that began the comparison.
     pub(crate) index: u64,
-    /// The machine's level at this entry. It may have risen since, without a step between.
+    /// The machine's level at this entry. It may have been upgraded since, without a step between.
     pub(crate) machine_level: u32,
     /// Whether the entry is replayed, and the state is compared with the one before the start.
     pub(crate) is_replay: bool,

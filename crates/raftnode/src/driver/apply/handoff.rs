@@ -394,7 +394,7 @@ impl<R: Send + 'static> Apply<'_, R> {
     }
 
     /// The machine's level for the step that was pulled last: commands up to it may occur from here on, and the content
-    /// of a [`Step::Snapshot`] is of this level. It rises between steps, without a step of its own, never beyond
+    /// of a [`Step::Snapshot`] is of this level. It is upgraded between steps, without a step of its own, never beyond
     /// [`NodeBuilder::machine_level`](crate::NodeBuilder::machine_level).
     #[must_use]
     pub const fn machine_level(&self) -> u32 {

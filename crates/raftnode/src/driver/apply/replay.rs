@@ -80,7 +80,8 @@ impl ReplayCheck {
 
     /// Compares the replayed state with the earlier one. A mismatch that proves nothing is only reported.
     pub(super) fn judge(&self, shared: &NodeState, hashing: Hashing) -> Result<(), ApplyError> {
-        let (id, index) = (Hex(shared.id), self.index);
+        let id = Hex(shared.id);
+        let index = self.index;
         let (Some(service), Some(state)) = (&shared.service, shared.service_state()) else {
             return Ok(());
         };

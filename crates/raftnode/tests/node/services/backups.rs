@@ -15,7 +15,7 @@ fn a_backup_of_a_running_node_holds_state_and_sessions() {
     for mut service in [Service::in_memory(config()), Service::on_disk(config())] {
         service.session_level = 1;
         let mut old = service.bootstrap();
-        old.node().wait_machine_level(1, WAIT_TIMEOUT).expect("it rises");
+        old.node().wait_machine_level(1, WAIT_TIMEOUT).expect("it is upgraded");
         let mut session = old.node().open_session().wait().expect("opened");
         let request = session.request("count");
         old.node().propose_once(&request).wait().expect("applied");
@@ -30,7 +30,7 @@ fn a_backup_of_a_running_node_holds_state_and_sessions() {
         let cluster =
             founders(1).bootstrapped_at(Levels { library: 1, machine: backup.machine_level() });
         bootstrap_from_backup(&mut new.log, &new.snapshots, 1, &cluster, &mut backup)
-            .expect("founded");
+            .expect("bootstrapped");
         service.start(&mut new, &Boot::Restart).expect("it starts");
         assert_eq!(new.node().propose_once(&request).wait().expect("a known session").output, 1);
         new.wait_for_count(3);

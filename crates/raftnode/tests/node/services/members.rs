@@ -21,15 +21,15 @@ fn a_request_waits_for_its_level_or_names_the_member_that_holds_it_back() {
         node.request_change(ChangeEntry::new(Change::Remove(JOINER)).ordered_by_rescue(1)).wait();
     assert_matches!(order, Err(ChangeMembersError::RescueOrder));
 
-    let mut rising = TestCluster::new(1, config());
-    let founder = rising.ids()[0];
-    rising
+    let mut upgrading = TestCluster::new(1, config());
+    let founder = upgrading.ids()[0];
+    upgrading
         .handle(founder)
         .add_voter(member(JOINER))
         .wait()
-        .expect("added once the level has risen");
-    rising.join(&member(JOINER));
-    assert_eq!(rising.handle(JOINER).until_voter(JOINER, WAIT_TIMEOUT).wait(), Ok(JOINER));
+        .expect("added once the level is upgraded");
+    upgrading.join(&member(JOINER));
+    assert_eq!(upgrading.handle(JOINER).until_voter(JOINER, WAIT_TIMEOUT).wait(), Ok(JOINER));
 }
 
 #[test]

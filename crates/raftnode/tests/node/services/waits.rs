@@ -41,6 +41,7 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
 fn futures_resolve_at_their_goal_their_deadline_or_the_end() {
     let cluster = TestCluster::new(1, config());
     let node = cluster.handle(cluster.ids()[0]);
+
     block_on(async {
         assert_eq!(node.until_leader(WAIT_TIMEOUT).await, Ok(node.id()));
         let next = node.request_status().await.expect("a status").last_index + 1;
@@ -49,10 +50,12 @@ fn futures_resolve_at_their_goal_their_deadline_or_the_end() {
             node.until_applied(next, WAIT_TIMEOUT),
             node.until_end(),
         );
+
         node.propose("next").await.expect("applied");
         assert!(soon.await.expect("applied") >= next);
         assert_eq!(node.until_applied(u64::MAX, SHORT).await, Err(WaitError::TimedOut));
         assert!(!end.is_ready());
+
         assert_matches!(node.request_shutdown(WAIT_TIMEOUT).await, Ok(NodeEnd::Stopped));
         assert_matches!(end.await, Ok(_));
         assert_matches!(node.until_end().await, Ok(_));

@@ -276,6 +276,7 @@ fn etcds_default_directory_is_imported_unless_there_is_a_choice() {
             }
             Process::spawn("m1", &mut command, &scratch.path().join("m1.log"))
         };
+
         let client = Client::new(&flags.client_url(), BOUND)?;
         for expected in ["green", "blue"] {
             let _member = start()?;
@@ -283,6 +284,7 @@ fn etcds_default_directory_is_imported_unless_there_is_a_choice() {
             assert_eq!(found.map(|it| it.value).as_deref(), Some(expected));
             client.put("colour", "blue")?;
         }
+
         fs::create_dir_all(scratch.path().join("m1.oarlock/member"))?;
         let mut member = start()?;
         assert_eq!(member.wait(BOUND)?.code(), Some(EX_USAGE));

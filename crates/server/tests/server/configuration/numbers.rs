@@ -113,6 +113,7 @@ fn values_beyond_the_edges_are_refused_by_the_check_and_by_the_start() {
                 assert_eq!(code, Some(EX_USAGE), "{line}: {log}");
             }
         }
+
         Ok(())
     });
 }

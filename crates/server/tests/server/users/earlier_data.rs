@@ -51,6 +51,7 @@ fn data_of_the_third_release_keeps_its_users_history_and_lease_times() {
         flags.extra = extra.map(str::to_owned).into();
         unpack(&golden.join("data-6f79430"), &flags.data_dir)?;
         let mut member = Member::new(scratch, flags)?;
+
         let (mut changes, began) = (stored_changes(), Instant::now());
         for _ in 0..2 {
             member.start()?;
@@ -60,6 +61,7 @@ fn data_of_the_third_release_keeps_its_users_history_and_lease_times() {
             check_users(&root)?;
             check_history(&root, &changes)?;
             check_rights(&anybody)?;
+
             for (user, key) in [("app", "/app/new"), ("late", "/drop")] {
                 assert_eq!(login(&anybody, user)?.put(key), Ok(()));
                 changes.push(put(key, "v"));

@@ -183,10 +183,12 @@ fn the_log_names_each_change_once_with_its_maker_and_the_cause_of_a_refused_toke
         let mut member = start(scratch, &[])?;
         let root = enable(&member)?;
         root.add_user("ann", &[("READ", "a", "b")])?;
+
         member.kill();
         member.flags.extra.push("--max-levels=1.1".into());
         member.start()?;
         assert_refused(root.at(&member)?.put("a"), BAD_TOKEN);
+
         let log = member.log_text();
         for words in [
             ["a client without a login changed the users", "enable users"],

@@ -32,12 +32,14 @@ fn a_watch_ends_with_its_right() {
     scenario("a watch without its right", |scratch| {
         let member = start(scratch, &[])?;
         let root = enable(&member)?;
+
         for (number, via) in Via::ALL.into_iter().cycle().take(6).enumerate() {
             let name = &format!("user{number}");
             let user = root.add_user(name, &[("READ", "k", "")])?;
             let mut stream = watch(&user.via(via), "k");
             root.put("k").map_err(Failure::new)?;
             assert_event(&mut stream, "k");
+
             match number {
                 0 => root.must("RoleRevokePermission", json!({"role": name, "key": "k"})),
                 1 => root.must("RoleGrantPermission", permission(name, ("WRITE", "k", ""))),

@@ -116,7 +116,7 @@ impl Outcome {
             ("snapshots taken by followers", snapshots),
             ("changes of the members", changes),
             ("members given another version", upgrades),
-            ("rises of the levels", level_upgrades),
+            ("level upgrades", level_upgrades),
             ("members too old for their log or for the others", too_old),
             ("disks found to hang", stalls),
             ("members ended by their disks", ended),

@@ -75,7 +75,7 @@ impl<M: StateMachine> World<'_, M> {
         self.propose_change(leader, change);
     }
 
-    /// A joint configuration that waits to be left keeps the levels from rising (L5): the operator leaves it.
+    /// A joint configuration that waits to be left keeps the levels from being upgraded (L5): the operator leaves it.
     pub(super) fn leave_joint(&mut self) {
         let Some(leader) = self.leader() else { return };
         let configuration = self.cluster.node(leader).map(|node| node.core.configuration());

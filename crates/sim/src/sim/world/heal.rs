@@ -62,7 +62,7 @@ impl<M: StateMachine> World<'_, M> {
         if expected.is_empty() || !expected.is_subset(&self.wrote) {
             return Ok(false);
         }
-        if !self.have_risen(&expected) || self.unfinished_work().is_some() {
+        if !self.are_upgraded(&expected) || self.unfinished_work().is_some() {
             return Ok(false);
         }
 

@@ -66,7 +66,7 @@ impl<M: StateMachine> World<'_, M> {
     }
 
     /// Whether the levels in force are as high as all of these members read.
-    pub(super) fn have_risen(&self, members: &BTreeSet<u64>) -> bool {
+    pub(super) fn are_upgraded(&self, members: &BTreeSet<u64>) -> bool {
         let mut all = Levels::ALL;
         let mut lowest = Levels::ALL;
         for id in members {

@@ -69,7 +69,9 @@ impl World<'_, Map> {
 
     /// Runs until the cluster has answered some writes, and returns its leader.
     fn warm_up(&mut self) -> u64 {
-        self.until(|world| world.outcome.acknowledged > 20 && world.have_risen(&world.expected()));
+        self.until(|world| {
+            world.outcome.acknowledged > 20 && world.are_upgraded(&world.expected())
+        });
         self.leader().expect("a leader")
     }
 
@@ -221,6 +223,7 @@ fn an_acknowledgement_counts_for_a_commit_although_its_disk_is_lost_since() {
             (1..=3).all(|id| world.last_durable(id) == world.cluster.witness.committed())
         };
         world.until(is_level);
+
         let index = world.cluster.witness.committed() + 1;
         let others_sync =
             |event: &SimEvent| matches!(event, SimEvent::Sync((id, _)) if *id != follower);
@@ -230,6 +233,7 @@ fn an_acknowledgement_counts_for_a_commit_although_its_disk_is_lost_since() {
         world.copy_disk(follower);
         world.hold_until(others_sync, |world| world.last_durable(follower) < index);
         assert!(world.cluster.witness.committed() < index);
+
         world.hold_until(
             |event| matches!(event, SimEvent::Sync((id, _)) if *id == third),
             |world| world.cluster.witness.committed() >= index,

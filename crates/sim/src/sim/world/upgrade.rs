@@ -136,7 +136,7 @@ impl<M: StateMachine> World<'_, M> {
     }
 
     /// The operator brings all members to the newest version, one after the other. Sometimes one of them is left with a
-    /// cap, which keeps the levels from rising further.
+    /// cap, which keeps the levels from being upgraded further.
     pub(super) fn upgrade_all(&mut self) {
         let ids = self.cluster.ids();
         let random = &mut self.upgrades.random;

@@ -90,7 +90,7 @@ impl World {
             let is_heard = is_listed || dials && !intent.founding_delay.is_zero();
             assert!(
                 !is_heard || self.acknowledged_on(other, &self.machines[other].volume).is_empty(),
-                "machine {at} founds beside the survivor on machine {other}, which {} (M13)",
+                "machine {at} bootstraps beside the survivor on machine {other}, which {} (M13)",
                 if is_listed { "is listed" } else { "dials it" }
             );
         }

@@ -193,7 +193,7 @@ impl World {
         let (id, others) = (self.plans[plan].id_at(at), self.contacts(at));
         let is_expected = others.is_empty() && attempt.dialled_by.is_some();
         let is_known = is_expected || others.iter().any(|to| self.remembers(at, *to, id));
-        assert!(!is_known, "machine {at} founds beside a survivor that knows it (M13)");
+        assert!(!is_known, "machine {at} bootstraps beside a survivor that knows it (M13)");
         let history = self.add_founder(at, plan);
         self.check_founder(at, attempt, history);
         history

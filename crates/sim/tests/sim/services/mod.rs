@@ -82,6 +82,7 @@ fn own_data_survives_a_power_cut_between_any_two_steps() {
         "starts with own data beyond the log's commit index",
         "batches of several entries",
     ];
+
     run_until_met("--members 3 --faults crash,torn,snapshots", 6, &situations);
 }
 
