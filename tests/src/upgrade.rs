@@ -6,8 +6,8 @@
 //!    leader sends it.
 //! 3. The other two get the new version, one after the other. Only then are the levels upgraded, if it reads higher
 //!    ones. Until then, changes of users are refused with the name of the last old member.
-//! 4. After a level upgrade, the old version refuses to start on the data of a member. Without one, all three go back to
-//!    it, one by one, and are upgraded again.
+//! 4. After a level upgrade, the old version refuses to start on the data of a member. Without one, all three go back
+//!    to it, one by one, and are upgraded again.
 //! 5. Users are enabled, and the writers log in.
 //! 6. The members move to TLS, and get new certificates.
 //!
