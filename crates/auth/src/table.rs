@@ -9,7 +9,7 @@ use rpds::HashTrieMapSync;
 use twox_hash::XxHash3_64 as Xxh3;
 
 /// A value that a [`Table`] holds.
-pub(crate) trait Row {
+pub(crate) trait Row: Clone {
     /// Makes the digests of equal records in different tables differ.
     const SEED: u64;
 
@@ -34,6 +34,7 @@ pub(crate) struct Table<T> {
     digest: OnceLock<u64>,
 }
 
+#[derive(Clone)]
 struct Slot<T> {
     value: T,
     /// The record and its digest. They are made when they are needed, since a change must not encode a whole role, and
@@ -80,6 +81,18 @@ impl<T: Row> Table<T> {
             }
             None => _ = self.rows.remove_mut(name),
         }
+    }
+
+    /// Changes the value of `name` in place, which copies only what another table shares. `None` if it has no value.
+    pub(crate) fn update<R>(&mut self, name: &str, change: impl FnOnce(&mut T) -> R) -> Option<R> {
+        let slot = self.rows.get_mut(name)?;
+        self.bytes -= slot.value.bytes();
+        let result = change(&mut slot.value);
+        self.bytes += slot.value.bytes();
+
+        slot.encoded = OnceLock::new();
+        self.digest = OnceLock::new();
+        Some(result)
     }
 
     /// The approximate memory of all names and values, in bytes.

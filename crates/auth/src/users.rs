@@ -350,18 +350,11 @@ impl Users {
         Ok(())
     }
 
-    fn existing_role(&self, name: &str) -> Result<Role, AuthError> {
-        self.role(name).cloned().ok_or(AuthError::RoleNotFound)
-    }
-
     fn grant_permission(&mut self, name: &str, permission: &Permission) -> Result<(), AuthError> {
         if !permission.is_valid() {
             return Err(AuthError::InvalidManagement);
         }
-        let mut role = self.existing_role(name)?;
-        role.grant(permission);
-        self.roles.set(name, Some(role));
-        Ok(())
+        self.roles.update(name, |role| role.grant(permission)).ok_or(AuthError::RoleNotFound)
     }
 
     fn revoke_permission(
@@ -370,11 +363,10 @@ impl Users {
         key: &Bytes,
         range_end: &Bytes,
     ) -> Result<(), AuthError> {
-        let mut role = self.existing_role(name)?;
-        if !role.revoke(key, range_end) {
-            return Err(AuthError::PermissionNotGranted);
+        match self.roles.update(name, |role| role.revoke(key, range_end)) {
+            Some(true) => Ok(()),
+            Some(false) => Err(AuthError::PermissionNotGranted),
+            None => Err(AuthError::RoleNotFound),
         }
-        self.roles.set(name, Some(role));
-        Ok(())
     }
 }
