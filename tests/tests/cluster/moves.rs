@@ -16,15 +16,15 @@ fn without_dials(port: u16, work: impl FnOnce() -> Outcome) -> Outcome {
 #[test]
 fn a_cluster_serves_between_the_updates_of_all_urls_and_the_restarts() {
     scenario("updated first", |scratch| {
-        let mut cluster = Cluster::start(scratch, 3)?;
+        let mut cluster = Cluster::start_with(scratch, 3, &["--log-level=debug"])?;
         let write_through_all = |cluster: &Cluster| {
             (0..3).try_for_each(|at| put_eventually(&cluster.client(at)?, "k", "v", SOON).map(drop))
         };
 
-        // A member that has just started may not have connected to the other follower yet.
+        // A member that has just started may not have connected both lanes to the other follower yet.
         for member in &cluster.members {
-            let is_connected = || member.log_text().matches("established TCP").count() >= 2;
-            eventually("both connections", SOON, || is_connected().then_some(()))?;
+            let is_connected = || member.log_text().matches(" lane to member ").count() >= 4;
+            eventually("both lanes to both peers", SOON, || is_connected().then_some(()))?;
         }
         write_through_all(&cluster)?;
 

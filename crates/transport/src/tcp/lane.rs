@@ -121,7 +121,7 @@ pub(super) fn run(shared: &Arc<TransportState>, peer: &Arc<Peer>, lane: Lane) {
             Err(DialError::Stopping) => break,
             Err(error) => {
                 // Queued messages would arrive late, and Raft repeats those that still matter.
-                if let Some(dropped) = mailbox.dial_failed(error.is_missing()) {
+                if let Some(dropped) = mailbox.dial_failed(&error) {
                     shared.counters.peer(peer.id, |stats| stats.dropped += dropped);
                     shared.reporter.unreachable(peer.id);
                 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use super::dial::DialError;
 use super::output::Output;
 use super::queue::Queue;
 use super::url::{PeerUrl, Urls};
@@ -36,14 +37,24 @@ struct State {
     dialled: Option<(PeerUrl, Arc<Wire>)>,
     /// The reverse connection in use.
     reverse: Option<Arc<Wire>>,
-    /// Whether the last attempt to dial did not find the peer.
-    missing: bool,
+    last_dial: LastDial,
     /// Whether to dial again without a pause.
     dial_now: bool,
     /// Whether a rejected peer was dialled back since the last connection.
     has_dialled_back: bool,
     /// Whether a caller's direct write has left unsent bytes.
     has_unsent: bool,
+}
+
+/// What the last attempt to dial has shown of the peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LastDial {
+    /// Nothing yet, or that it refused this member.
+    NotAdmitted,
+    /// No process, or another one than the peer, answered.
+    Missing,
+    /// It admitted this member. The connection may have ended since.
+    Admitted,
 }
 
 /// The next step of the sending thread.
@@ -65,8 +76,11 @@ impl State {
         !self.queue.is_empty() || self.has_unsent
     }
 
-    const fn wants_reverse(&self) -> bool {
-        self.missing && self.end.is_none() && self.dialled.is_none() && self.reverse.is_none()
+    fn wants_reverse(&self) -> bool {
+        self.last_dial == LastDial::Missing
+            && self.end.is_none()
+            && self.dialled.is_none()
+            && self.reverse.is_none()
     }
 
     /// Whether a dialled connection replaces the reverse one, which has not ended yet.
@@ -82,7 +96,7 @@ impl Mailbox {
             end: None,
             dialled: None,
             reverse: None,
-            missing: false,
+            last_dial: LastDial::NotAdmitted,
             dial_now: false,
             has_dialled_back: false,
             has_unsent: false,
@@ -205,7 +219,8 @@ impl Mailbox {
     pub(super) fn dialled(&self, url: PeerUrl, stream: &Arc<Wire>) {
         let mut state = self.state.lock();
         state.dialled = Some((url, Arc::clone(stream)));
-        state.missing = false;
+        state.last_dial = LastDial::Admitted;
+        state.dial_now = false;
         state.has_dialled_back = false;
 
         if let Some(reverse) = &state.reverse {
@@ -222,12 +237,16 @@ impl Mailbox {
         self.state.lock().dialled = None;
     }
 
-    /// Dialling has failed; `missing` says that no process, or another one than the peer, answered. Drops the queued
-    /// envelopes and returns their number, unless the lane is ending and sends as much as it can. `None` if a reverse
-    /// connection is in use.
-    pub(super) fn dial_failed(&self, missing: bool) -> Option<u64> {
+    /// Dialling has failed. Drops the queued envelopes and returns their number, unless the lane is ending and sends as
+    /// much as it can. `None` if a reverse connection is in use.
+    pub(super) fn dial_failed(&self, error: &DialError) -> Option<u64> {
         let mut state = self.state.lock();
-        state.missing = missing;
+        state.last_dial = match error {
+            _ if error.is_missing() => LastDial::Missing,
+            DialError::WeRefused(_) => LastDial::Admitted,
+            _ => LastDial::NotAdmitted,
+        };
+
         if state.reverse.is_some() {
             return None;
         }
@@ -247,14 +266,15 @@ impl Mailbox {
         self.dialler.notify_one();
     }
 
-    /// The peer has dialled this member, so it is running. If the last attempt to dial did not find it, dial again now.
-    /// Only if that fails too, the peer cannot be dialled.
+    /// The peer has dialled this member, so it is running and knows this member: dial again now. Only if that fails
+    /// too, the peer cannot be dialled. A lane that was admitted keeps its pause, or two members whose connections end
+    /// at once would wake each other without end.
     pub(super) fn peer_dialled_in(&self) {
         let mut state = self.state.lock();
-        if !state.missing {
+        if state.last_dial == LastDial::Admitted {
             return;
         }
-        state.missing = false;
+        state.last_dial = LastDial::NotAdmitted;
         state.dial_now = true;
         drop(state);
         self.dialler.notify_one();

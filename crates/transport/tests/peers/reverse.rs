@@ -108,6 +108,21 @@ fn a_member_that_comes_back_is_dialled_as_soon_as_it_dials() {
     assert_eq!(one.stats().accepted, 2, "no reverse connections");
 }
 
+/// A member that starts is busy until it knows its peers.
+#[test]
+fn a_member_that_was_busy_is_dialled_as_soon_as_it_dials() {
+    let options = || TcpOptions::new().backoff(HOUR, HOUR);
+    let ((one, _), (two, second)) = (tcp_member(1, options()), tcp_member(2, options()));
+    *second.admit.lock() = Box::new(|_| Err(Refusal::Busy));
+    one.add_peer(2, &[url(&two)]).expect("a good url");
+    wait_until("both attempts", || one.stats().peers[&2].connect_failures == 2);
+
+    *second.admit.lock() = Box::new(|_| Ok(()));
+    two.add_peer(1, &[url(&one)]).expect("a good url");
+
+    deliver_on_both_lanes(&one, 2, &second, "no longer busy");
+}
+
 /// An old copy learns from its leader's hello that it has lost entries. It must not have the time to vote first (M1).
 #[test]
 fn a_rejected_member_is_dialled_back_once() {
