@@ -15,7 +15,7 @@ use crate::{
     span::{End, Span},
     store::{
         proto_len,
-        sorted::{Best, Order, search_by_creation},
+        sorted::{self, Best, Order},
     },
     table::{
         ReadPoint, Table,
@@ -77,8 +77,8 @@ struct Found {
 enum Finding {
     /// It visits them in key order.
     Visiting,
-    /// It will try to search for this many, by their create revision.
-    ByCreation { limit: usize },
+    /// It will try to search for this many.
+    Searching { limit: usize },
     /// That search has found them all.
     Done,
 }
@@ -122,8 +122,8 @@ impl Read {
         let mut stops_early = request.count_only || read.first_keys().is_some();
         if let Some(limit) = read.limit().filter(|_| !is_in_key_order(request)) {
             read.gathered = Gathered::Best(Best::new(Order::of(request), limit));
-            if !stops_early && request.sort_target() == SortTarget::Create {
-                read.finding = Finding::ByCreation { limit };
+            if !stops_early && sorted::is_searchable(request) {
+                read.finding = Finding::Searching { limit };
                 stops_early = true;
             }
         }
@@ -203,7 +203,7 @@ impl Read {
         if is_counted && self.request.count_only {
             return true;
         }
-        if let Finding::ByCreation { limit } = self.finding {
+        if let Finding::Searching { limit } = self.finding {
             self.search(table, limit);
         }
 
@@ -234,10 +234,10 @@ impl Read {
         false
     }
 
-    /// Gathers the whole answer at once, if [`search_by_creation`] finds it. Visits then only count.
+    /// Gathers the whole answer at once, if [`sorted::search`] finds it. Visits then only count.
     fn search(&mut self, table: &Table, limit: usize) {
         let Self { request, span, moment, looked, .. } = self;
-        let Some(found) = search_by_creation(table, request, span, *moment, limit, looked) else {
+        let Some(found) = sorted::search(table, request, span, *moment, limit, looked) else {
             self.finding = Finding::Visiting;
             return;
         };

@@ -10,10 +10,13 @@ use crate::{
     },
     span::Span,
     store::read::{PIECE, passes, size},
-    table::{ReadPoint, Table, order::BLOCK},
+    table::{
+        ReadPoint, Table,
+        order::{BLOCK, BlockPart},
+    },
 };
 
-/// The most keys that [`search_by_creation`] visits. It holds the store's lock meanwhile.
+/// The most keys that a [`search`] visits. It holds the store's lock meanwhile.
 const MAX_SEARCHED: usize = 4 * PIECE;
 
 /// The order of an answer. Keys that it does not tell apart ascend by name.
@@ -102,19 +105,24 @@ impl PartialEq for Ranked {
 
 impl Eq for Ranked {}
 
-/// The result of [`search_by_creation`].
+/// The result of a [`search`].
 pub(super) struct Candidates {
-    /// The keys of the answer, and those that were created with its last one.
+    /// The keys of the answer, and perhaps some that follow them.
     pub(super) ids: Vec<Id>,
     /// The keys that have passed the filters. It exceeds the limit if the whole range has more than that.
     pub(super) passed: u64,
 }
 
-/// Finds the `limit` oldest or newest keys of `span`, as locks and elections ask for them. It visits the most promising
-/// blocks first, and ends when no other can have a better key. Adds the keys that it visits to `looked`.
+/// Whether the index of keys helps to find the first keys of a read that does not ascend by key.
+pub(super) fn is_searchable(request: &RangeRequest) -> bool {
+    matches!(request.sort_target(), SortTarget::Key | SortTarget::Create)
+}
+
+/// Finds the first `limit` keys of a [searchable](is_searchable) read without a visit to each key of `span`. Adds the
+/// keys that it visits to `looked`.
 ///
 /// `None` if the range is too small to gain anything, or if the search takes too long.
-pub(super) fn search_by_creation(
+pub(super) fn search(
     table: &Table,
     request: &RangeRequest,
     span: &Span,
@@ -127,23 +135,67 @@ pub(super) fn search_by_creation(
         return None;
     }
 
+    let parts = table.order.parts(from, to, moment.revision).collect();
+    if request.sort_target() == SortTarget::Key {
+        search_backwards(table, request, parts, moment, limit, looked)
+    } else {
+        search_by_creation(table, request, parts, moment, limit, looked)
+    }
+}
+
+/// Searches for the last keys by name.
+fn search_backwards(
+    table: &Table,
+    request: &RangeRequest,
+    parts: Vec<BlockPart<'_>>,
+    moment: ReadPoint,
+    limit: usize,
+    looked: &mut usize,
+) -> Option<Candidates> {
+    let mut ids = Vec::new();
+    for (visited, id) in parts.into_iter().flat_map(|part| part.ids).rev().enumerate() {
+        if ids.len() > limit {
+            break;
+        }
+        if visited == MAX_SEARCHED {
+            return None;
+        }
+
+        *looked += 1;
+        if table.at_moment(*id, moment).is_some_and(|version| passes(request, &version)) {
+            ids.push(*id);
+        }
+    }
+    Some(Candidates { passed: ids.len() as u64, ids })
+}
+
+/// Searches for the oldest or newest keys, as locks and elections ask for them. It visits the most promising blocks
+/// first, and ends when no other can have a better key.
+fn search_by_creation(
+    table: &Table,
+    request: &RangeRequest,
+    parts: Vec<BlockPart<'_>>,
+    moment: ReadPoint,
+    limit: usize,
+    looked: &mut usize,
+) -> Option<Candidates> {
     // A lower rank comes first in the answer.
     let sign = if Order::of(request).is_descending { -1 } else { 1 };
     let max_created = Some(request.max_create_revision).filter(|max| *max != 0);
-    let mut parts = Vec::new();
-    for part in table.order.parts(from, to, moment.revision) {
+    let mut promising = Vec::new();
+    for part in parts {
         let oldest = request.min_create_revision.max(*part.created().start());
         let newest = max_created.unwrap_or(i64::MAX).min(*part.created().end());
         if oldest <= newest {
-            parts.push((i64::min(sign * oldest, sign * newest), part));
+            promising.push((i64::min(sign * oldest, sign * newest), part));
         }
     }
-    parts.sort_unstable_by_key(|(best_rank, _)| *best_rank);
+    promising.sort_unstable_by_key(|(best_rank, _)| *best_rank);
 
     let mut ranked: Vec<(i64, Id)> = Vec::new();
     let mut last_rank = i64::MAX;
     let mut visited = 0;
-    for (best_rank, part) in parts {
+    for (best_rank, part) in promising {
         if ranked.len() > limit && best_rank > last_rank {
             break;
         }

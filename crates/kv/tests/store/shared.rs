@@ -13,7 +13,10 @@ use oarlock_kv::{
     Answer, Level, ReadError, Shared, Store,
     pb::{
         Compaction, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-        command::Op, range_request::SortOrder, request_op::Request, response_op::Response,
+        command::Op,
+        range_request::{SortOrder, SortTarget},
+        request_op::Request,
+        response_op::Response,
     },
 };
 
@@ -367,7 +370,8 @@ fn a_read_with_a_limit_keeps_no_more_than_its_answer() {
     let shared = filled(Level::History, 0);
     let filtered = RangeRequest { limit: 1, min_mod_revision: 1, ..everything() };
     let sorted = RangeRequest { sort_order: SortOrder::Descend.into(), ..filtered.clone() };
-    for request in [filtered, sorted] {
+    let newest = RangeRequest { sort_target: SortTarget::Mod.into(), ..sorted.clone() };
+    for request in [filtered, sorted, newest] {
         let mut reading = shared.read(&request).expect("the latest");
         let mut is_complete = false;
         while !is_complete {

@@ -40,7 +40,7 @@ fn looked(store: &Store, request: &RangeRequest) -> usize {
 }
 
 #[test]
-fn a_search_by_creation_answers_as_a_read_without_a_limit_begins() {
+fn a_search_answers_as_a_read_without_a_limit_begins() {
     const KEYS: usize = 3000;
     for seed in 0..4 {
         let mut rng = Rng::with_seed(seed);
@@ -66,6 +66,10 @@ fn a_search_by_creation_answers_as_a_read_without_a_limit_begins() {
                 limit: rng.i64(1..4).pow(3),
                 ..by_creation(if rng.bool() { SortOrder::Ascend } else { SortOrder::Descend })
             };
+            if rng.u8(..3) == 0 {
+                request.sort_target = SortTarget::Key.into();
+                request.sort_order = SortOrder::Descend.into();
+            }
             if rng.bool() {
                 request.key = name(rng.usize(..KEYS / 2));
                 request.range_end = name(rng.usize(KEYS / 2..KEYS));
@@ -130,4 +134,16 @@ fn blocks_of_deleted_keys_are_passed_over() {
         assert!(looked(&store, &request) <= 2 * BLOCK, "{request:?}");
         assert_eq!(store.range(&request).expect("readable").kvs[0].key, name(19_999));
     }
+}
+
+#[test]
+fn the_last_key_is_found_from_the_end_of_its_range() {
+    let mut store = Store::new(Level::History);
+    put(&mut store, 0..20_000);
+    delete(&mut store, 15_000, 20_000);
+    let last_key = RangeRequest { sort_target: 0, ..by_creation(SortOrder::Descend) };
+
+    let answer = store.range(&last_key).expect("readable");
+    assert_eq!((&answer.kvs[0].key, answer.count, answer.more), (&name(14_999), 15_000, true));
+    assert!(looked(&store, &last_key) <= BLOCK, "{} keys", looked(&store, &last_key));
 }
