@@ -192,18 +192,22 @@ impl BackupSlot {
         }
     }
 
-    /// The `len` bytes of the backup from `offset` on. Asking for them shows that the client reads.
+    /// The `len` bytes of the backup from `offset` on.
     pub(crate) fn read(&self, offset: u64, len: usize) -> Result<Bytes, BackupFailure> {
-        let file = match &mut *self.0.lock() {
-            State::Sending { file, since } => {
-                *since = Instant::now();
-                Arc::clone(file)
-            }
+        let file = match &*self.0.lock() {
+            State::Sending { file, .. } => Arc::clone(file),
             _ => return Err(BackupFailure::GivenUp),
         };
         let mut bytes = vec![0; len];
         file.0.read_exact_at(&mut bytes, offset)?;
         Ok(bytes.into())
+    }
+
+    /// Records that the client has taken a part.
+    pub(crate) fn note_progress(&self) {
+        if let State::Sending { since, .. } = &mut *self.0.lock() {
+            *since = Instant::now();
+        }
     }
 }
 
@@ -336,6 +340,28 @@ mod tests {
             || true,
         );
         assert!(matches!(filled, Err(BackupFailure::Io(_))), "W15: {filled:?}");
+    }
+
+    #[test]
+    fn a_backup_gives_way_only_if_its_client_takes_no_part() {
+        let backups = Backups::new(PathBuf::new());
+        let begin_long_ago = |_| {
+            let slot = backups.slot().expect("a free slot");
+            let file = Arc::new(Unnamed(File::open("/dev/zero").expect("there")));
+            let since = Instant::now().checked_sub(IDLE_LIMIT).expect("an earlier time");
+            *slot.0.lock() = State::Sending { file, since };
+            slot
+        };
+        let [idle, reading @ ..]: [_; MAX_BACKUPS] = std::array::from_fn(begin_long_ago);
+        for slot in &reading {
+            slot.note_progress();
+        }
+
+        let _next = backups.slot().expect("the slot of the idle client");
+
+        assert!(matches!(idle.read(0, 1), Err(BackupFailure::GivenUp)));
+        assert!(matches!(backups.slot(), Err(BackupFailure::Busy)));
+        assert!(reading.iter().all(|slot| slot.read(0, 1).is_ok()));
     }
 
     #[test]

@@ -26,8 +26,8 @@ use crate::{
 
 /// Bytes of a part, as in etcd.
 const PART_BYTES: usize = 32 << 10;
-/// The parts that are read and hashed at once, while as many are being sent.
-const PARTS_PER_READ: usize = 8;
+/// The parts that are read and hashed at once, while as many are being sent. Each read starts a thread.
+const PARTS_PER_READ: usize = 32;
 
 /// The parts of one backup.
 pub(crate) type Parts = ReceiverStream<Result<SnapshotResponse, Status>>;
@@ -98,6 +98,7 @@ impl<B: Backend> Api<B> {
                 if parts.send(Ok(part)).await.is_err() {
                     return Ok(()); // the client is gone
                 }
+                slot.note_progress();
             }
         }
 
