@@ -172,7 +172,6 @@ impl<B: Backend> Api<B> {
             .route(Method::Txn.path(), own_route!(txn, unary_response))
             .layer(middleware::from_fn_with_state((self.requests, max_bytes), receive))
             .layer(middleware::from_fn(deadline::enforce))
-            .layer(middleware::from_fn(unserved::explain_unserved))
             .layer(middleware::from_fn_with_state(counts, count))
     }
 }
@@ -230,6 +229,8 @@ pub(super) fn decode_message<R: Message + Default>(mut message: impl Buf) -> Res
 pub(crate) struct Counted;
 
 /// Counts the calls of known methods. As the outermost layer, it sees the code that the client gets.
+///
+/// It calls `explain_unserved` itself, because each layer clones all those inside it for every request.
 async fn count(
     State(counts): State<Arc<ClientCounts>>,
     request: extract::Request,
@@ -237,7 +238,7 @@ async fn count(
 ) -> Response {
     let is_new = unserved::speaks_grpc(&request) && request.extensions().get::<Counted>().is_none();
     let Some(method) = counts.method(request.uri().path()).filter(|_| is_new) else {
-        return next.run(request).await;
+        return unserved::explain_unserved(request, next).await;
     };
 
     method.started.fetch_add(1, Ordering::Relaxed);
@@ -249,5 +250,5 @@ async fn count(
     let call = OpenCall::new(&counts, method, Instant::now(), None, notes);
     let mut request = request.map(|body| call.request(body));
     request.extensions_mut().insert(call.notes());
-    call.response(next.run(request)).await
+    call.response(unserved::explain_unserved(request, next)).await
 }
