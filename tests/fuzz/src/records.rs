@@ -7,6 +7,7 @@ use oarlock_kv::auth::{Change, Identity, Users};
 use oarlock_raftnode::bootstrap::Metadata;
 use oarlock_raftnode::membership::record::ConfState;
 use oarlock_raftnode::membership::{ChangeEntry, Cluster, Configuration, EntryKind, EntryView};
+use oarlock_raftnode::raft::eraftpb::Message;
 use oarlock_raftnode::sessions::SessionCommand;
 use oarlock_raftnode::storage::{SnapshotHead, encoding};
 use oarlock_raftnode::transport::Refusal;
@@ -60,19 +61,12 @@ fn agrees<T: Debug + PartialEq, B: Into<Buffer>>(
 fn message(head: &Buffer) {
     if let Ok(mut message) = wire::decode_snapshot(head.clone()) {
         let again = wire::encode_snapshot(&message, 0).expect("it was decoded");
-
-        // The encoder sorts the ids.
-        let ids = message.mut_snapshot().mut_metadata().mut_conf_state();
-        for ids in
-            [&mut ids.voters, &mut ids.learners, &mut ids.voters_outgoing, &mut ids.learners_next]
-        {
-            ids.sort_unstable();
-        }
+        normalize(&mut message);
         assert_eq!(wire::decode_snapshot(again.head).ok(), Some(message));
     }
 
     for count in 0..3 {
-        let Ok(inbound) = wire::decode(head.clone(), vec!["x".into(); count]) else { continue };
+        let Ok(mut inbound) = wire::decode(head.clone(), vec!["x".into(); count]) else { continue };
         let again = match &inbound {
             Inbound::Raft(message) => wire::encode(message),
             Inbound::Forward(forward) => wire::encode_forward(1, forward),
@@ -82,7 +76,27 @@ fn message(head: &Buffer) {
             _ => unreachable!("a new kind needs a line here"),
         };
         let again = again.expect("it was decoded");
+
+        if let Inbound::Raft(message) = &mut inbound {
+            normalize(message);
+        }
         assert_eq!(wire::decode(again.head, again.payloads).ok(), Some(inbound));
+    }
+}
+
+/// Makes the two changes that the encoder may make: it leaves out a repeated priority, and sorts the members' ids.
+fn normalize(message: &mut Message) {
+    if u64::try_from(message.priority) == Ok(message.deprecated_priority) {
+        message.deprecated_priority = 0;
+    }
+
+    if message.get_snapshot().get_metadata().has_conf_state() {
+        let ids = message.mut_snapshot().mut_metadata().mut_conf_state();
+        for ids in
+            [&mut ids.voters, &mut ids.learners, &mut ids.voters_outgoing, &mut ids.learners_next]
+        {
+            ids.sort_unstable();
+        }
     }
 }
 
