@@ -74,7 +74,7 @@ usage: cargo xtask <task>
   sim [options]      whole clusters in one thread each, with faults that each seed chooses; `sim --help` has the options
                      --seeds N   --seed S   --keep-going
   fuzz [target ...] [--seconds N]
-                     libFuzzer on the log, its frames and snapshot files, and on the store's entries, images and backups
+                     libFuzzer on our parsers: of what clients and peers send, of stored files, and of settings
   bench wal|groups|raftnode|transport|server [options]
                      builds and measures a crate beside its competitors, and writes its page in docs/bench
                      --only A,B   --quick   --list   --dir DIR   --out DIR   --seconds N
