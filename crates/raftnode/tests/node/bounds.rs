@@ -62,7 +62,9 @@ fn a_leader_with_too_much_to_sync_is_busy() {
     let mut cluster = TestCluster::new(1, config.write_mode(WriteMode::Pipelined));
     let leader = cluster.leader();
     let (trace, _) = cluster.spy_on(leader, false);
-    assert_eq!(cluster.leader(), leader);
+    // Until the history id is committed, proposals wait instead of being written (M11).
+    cluster.handle(leader).propose("first").wait().expect("applied");
+
     trace.shut(true);
     propose_until(&cluster, leader, &busy(Busy::Unsynced));
     trace.shut(false);
