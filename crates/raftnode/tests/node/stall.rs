@@ -159,7 +159,9 @@ fn a_lone_member_whose_disk_hangs_says_so_and_refuses() {
         let mut cluster = TestCluster::new(1, config.stop_timeout(Duration::from_secs(2)));
         let id = cluster.leader();
         let (disk, watcher) = watch(&mut cluster, id);
-        cluster.leader();
+        // Until the history id is committed, proposals wait instead of being written (M11).
+        cluster.handle(id).propose("first").wait().expect("applied");
+
         disk.hang(true);
         let stuck = cluster.handle(id).propose("stuck");
 
@@ -179,7 +181,7 @@ fn a_lone_member_whose_disk_hangs_says_so_and_refuses() {
         disk.hang(false);
         stuck.wait().expect("the disk has answered");
         cluster.handle(id).propose("after").wait().expect("and goes on");
-        assert_eq!(cluster.settle(2), ["stuck", "after"], "{mode:?}");
+        assert_eq!(cluster.settle(3), ["first", "stuck", "after"], "{mode:?}");
     }
 }
 
