@@ -70,7 +70,7 @@ impl<S: Service> ServiceState for Shared<S> {
         if self.versions.level() != S::VERSION {
             return None;
         }
-        if self.clone_check.has_stored_change.load(SeqCst) {
+        if self.clone_check.may_load_change() {
             return None; // no replay could reach this hash
         }
 

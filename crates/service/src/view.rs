@@ -49,14 +49,22 @@ pub(crate) struct CloneCheck {
     has_failed: AtomicBool,
     /// How many callers wait for a snapshot that may change a value.
     pub(crate) accepting_callers: AtomicU64,
-    /// Whether the last snapshot was such a one.
-    pub(crate) has_stored_change: AtomicBool,
+    /// How many views of such snapshots exist.
+    accepted_views: AtomicU64,
+    /// Whether the last snapshot has changed a value.
+    has_stored_change: AtomicBool,
 }
 
 impl CloneCheck {
     /// Whether a view was discarded, so that later ones encode the state itself.
     pub(crate) fn has_failed(&self) -> bool {
         self.has_failed.load(SeqCst)
+    }
+
+    /// Whether the next start may load a snapshot that changes a value. That holds from the snapshot's entry on, and
+    /// so before its view is written.
+    pub(crate) fn may_load_change(&self) -> bool {
+        self.accepted_views.load(SeqCst) > 0 || self.has_stored_change.load(SeqCst)
     }
 }
 
@@ -79,7 +87,14 @@ impl View {
             .spawn(move || encode(shared, copying, form, dir));
         let _ = copied.recv(); // it ends when the sender is dropped
         let is_accepted = clone_check.accepting_callers.load(SeqCst) > 0;
+        clone_check.accepted_views.fetch_add(is_accepted.into(), SeqCst);
         Self { encoder: Some(encoder), fault: None, is_accepted, clone_check }
+    }
+}
+
+impl Drop for View {
+    fn drop(&mut self) {
+        self.clone_check.accepted_views.fetch_sub(self.is_accepted.into(), SeqCst);
     }
 }
 

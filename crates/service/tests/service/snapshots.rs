@@ -8,7 +8,7 @@ use std::time::Duration;
 use oarlock_service::raftnode::Levels;
 use oarlock_service::raftnode::error::WaitError;
 use oarlock_service::{Node, NodeEvent, Service};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::support::{BOUND, Sites, Tally, event, fails, started, total, wait_for};
 
@@ -318,33 +318,54 @@ enum Number {
     Whole(i64),
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+/// The check of a snapshot of [`Numbers`] waits while a test holds this lock.
+static CHECK_GATE: RwLock<()> = RwLock::new(());
+static IS_CHECKING: AtomicBool = AtomicBool::new(false);
+
+#[derive(Clone, Default, Serialize)]
 struct Numbers(Vec<Number>);
 
-impl Service for Numbers {
-    type Command = i64;
-    type Output = ();
-    fn apply(&mut self, number: i64) {
-        self.0.push(Number::Whole(number));
+impl<'de> Deserialize<'de> for Numbers {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        if std::thread::current().name() == Some("oarlock-encode") {
+            IS_CHECKING.store(true, Ordering::Relaxed);
+            drop(CHECK_GATE.read());
+        }
+        Vec::deserialize(from).map(Self)
     }
 }
 
+impl Service for Numbers {
+    type Command = bool;
+    type Output = ();
+    fn apply(&mut self, is_whole: bool) {
+        self.0.push(if is_whole { Number::Whole(5) } else { Number::Float(0.5) });
+    }
+}
+
+/// V4: no replay could reach a hash from after the snapshot's entry, whether the snapshot was written by then or not.
 #[test]
 fn a_member_starts_again_after_it_has_accepted_a_changed_value() {
     let sites = Sites::new(1);
     let node = started(crate::replays::setup::<Numbers>(&sites, 0).found(&sites.urls));
-    node.propose(5).wait().expect("it is applied");
-    node.snapshot_accepting_change().wait().expect("it is written");
+    let compare_twice = || {
+        for _ in 0..2 {
+            let before = node.handle().comparison().index;
+            node.propose(false).wait().expect("it is applied");
+            wait_for("a comparison", || (node.handle().comparison().index > before).then_some(()));
+        }
+    };
+    node.propose(true).wait().expect("it is applied");
 
-    for number in [6, 7] {
-        let before = node.handle().comparison().index;
-        node.propose(number).wait().expect("it is applied");
-        wait_for("a comparison", || (node.handle().comparison().index > before).then_some(()));
-    }
+    let closed = CHECK_GATE.write();
+    let snapshot = node.snapshot_accepting_change();
+    wait_for("the check", || IS_CHECKING.load(Ordering::Relaxed).then_some(()));
+    compare_twice();
+    drop(closed);
+    snapshot.wait().expect("it is written");
+    compare_twice();
+
     drop(node);
-    assert_eq!(
-        sites.found::<Numbers>(1)[0].read(|numbers| numbers.0.len()).wait().ok(),
-        Some(3),
-        "V4"
-    );
+    let node = sites.found::<Numbers>(1).remove(0);
+    assert_eq!(node.read(|numbers| numbers.0.len()).wait().ok(), Some(5));
 }
