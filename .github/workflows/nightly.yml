@@ -23,7 +23,7 @@ jobs:
           - { members: 3, rounds: 100 }
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - uses: Swatinem/rust-cache@v2
       # The seed of the day is printed; `cargo xtask prove crashes --seed S` repeats the choices it makes.
       - run: cargo xtask prove crashes --members ${{ matrix.members }} --rounds ${{ matrix.rounds }} --seed "$(date +%Y%m%d)"
@@ -47,7 +47,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # `upgrade` builds the latest release
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - uses: Swatinem/rust-cache@v2
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
       - if: matrix.part == 'etcd' || matrix.part == 'procedures'
@@ -84,7 +84,7 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - run: cargo xtask fuzz --seconds 300
       - if: failure()
         uses: actions/upload-artifact@v6
@@ -98,7 +98,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
       - run: cargo check --locked --workspace --manifest-path tests/bench/Cargo.toml
 

@@ -6,7 +6,7 @@
 # In an archive, add `--build-arg BINARY=prebuilt`, which takes ./oarlock and compiles nothing.
 
 ARG BINARY=source
-ARG BUILD_IMAGE=rust:1.95-bookworm
+ARG BUILD_IMAGE=rust:1.100-bookworm
 # This image needs a shell, libgcc, and a glibc that is as new as the binary's. compose.yaml also needs bash.
 ARG BASE_IMAGE=debian:bookworm-slim
 

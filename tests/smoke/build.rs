@@ -11,6 +11,8 @@ const PAGES: [(&str, &str); 2] =
 const REPLACED: [(&str, &str); 2] =
     [("\"http://127.0.0.1:", "super::free_url()"), ("\"data/", "super::empty_directory()")];
 
+use {regex_automata as _, syn as _};
+
 fn main() -> io::Result<()> {
     let out = env::var_os("OUT_DIR").expect("cargo sets it");
     for (page, file) in PAGES {

@@ -311,7 +311,7 @@ impl ConfChangeV2 {
 
 #[cfg(test)]
 mod tests {
-    use assert_matches::assert_matches;
+    use std::assert_matches;
 
     use super::*;
 

@@ -1,5 +1,7 @@
 //! The log for openraft 0.9.
 
+#![expect(clippy::result_large_err, reason = "the error type is openraft's")]
+
 use std::fmt::Debug;
 use std::marker::PhantomData;
 use std::ops::RangeBounds;

@@ -82,9 +82,8 @@ impl Drop for SnapshotPermit {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::mpsc;
-
-    use assert_matches::assert_matches;
 
     use super::*;
 

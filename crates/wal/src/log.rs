@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use crate::commit::{Commit, Ticket};
 use crate::format::{FRAMES_START, Position, checkpoint_len};
@@ -32,6 +32,10 @@ const BATCH_OVERHEAD: u64 = 512;
 
 /// How often [`Wal::entries`] begins a read whose entries are replaced meanwhile.
 const READ_ATTEMPTS: usize = 4;
+
+/// One of this many appends hands the writer's lock to a thread that waits. The lock is unfair, so a thread that
+/// appends in a loop would keep out all others. Not every append does so, because a handover costs a context switch.
+const FAIR_TURN: u64 = 64;
 
 /// An open log. Clones are handles to the same log; any number of threads may use them.
 ///
@@ -668,7 +672,13 @@ impl Inner {
         self.check()?;
         let changed = self.commit.poison_on_panic(|| change(&mut writer));
         let unreported = std::mem::take(&mut writer.unreported);
-        drop(writer);
+
+        writer.turns += 1;
+        if writer.turns.is_multiple_of(FAIR_TURN) {
+            MutexGuard::unlock_fair(writer);
+        } else {
+            drop(writer);
+        }
 
         if let Some(observer) = &self.observer {
             self.report_syncs(&unreported.syncs);
@@ -776,5 +786,41 @@ impl Drop for Closer {
                 self.0.pool.layout.dir.display()
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+    use crate::Options;
+
+    #[test]
+    fn a_thread_that_appends_in_a_loop_lets_others_append() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let log = Options::new().segment_size(32 << 10).create(dir.path(), b"").expect("creates");
+        let turns = AtomicU64::new(0);
+        let slow_append = |_: &mut Writer| {
+            thread::sleep(Duration::from_micros(500));
+            Ok(turns.fetch_add(1, Ordering::SeqCst))
+        };
+        let turns_until_ours = |_| {
+            thread::sleep(Duration::from_millis(2)); // the loop takes the lock again
+            let before = turns.load(Ordering::SeqCst);
+            log.inner.with_writer(slow_append).expect("appends") - before
+        };
+
+        let mut waits: [u64; 9] = thread::scope(|scope| {
+            let other = scope.spawn(|| std::array::from_fn(turns_until_ours));
+            while !other.is_finished() {
+                log.inner.with_writer(slow_append).expect("appends");
+            }
+            other.join().expect("no panic")
+        });
+
+        // The median, because a thread may lose its processor before it asks for the lock.
+        waits.sort_unstable();
+        assert!(waits[4] <= 2 * FAIR_TURN, "an append has waited for {waits:?} others");
     }
 }

@@ -131,6 +131,7 @@ pub(crate) fn side_by_side<T: Sync, R: Send + Sync>(
         loop {
             if is_extra {
                 let _turn = admission.lock();
+                #[expect(clippy::missing_spin_loop, reason = "`has_idle` sleeps")]
                 while next.load(Ordering::Relaxed) < items.len() && !has_idle(processors) {}
             }
             let index = next.fetch_add(1, Ordering::Relaxed);

@@ -130,6 +130,7 @@ impl<'a, P: Program> Start<'a, P> {
     ///
     /// # Errors
     /// The member must not start.
+    #[expect(clippy::result_large_err, reason = "a start is refused at most once")]
     pub async fn run(mut self) -> Result<Started, Refused<P::Error>> {
         loop {
             if let Some(started) = self.step().await? {
@@ -142,6 +143,7 @@ impl<'a, P: Program> Start<'a, P> {
     ///
     /// # Errors
     /// The member must not start.
+    #[expect(clippy::result_large_err, reason = "a start is refused at most once")]
     pub async fn step(&mut self) -> Result<Option<Started>, Refused<P::Error>> {
         let step = self.next_step();
         log::debug!(target: LOG_TARGET, "the next step of the start is {step:?}");

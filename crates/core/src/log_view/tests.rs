@@ -1,6 +1,7 @@
 //! Tests of `LogView` as raft-rs uses it: bounds, memory, snapshots, and the search for conf changes.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_logstore::testing::{entries, entry, hard_state, mark};
 use oarlock_logstore::{LogBatch, LogStore, MemStore};
 use raft::eraftpb::EntryType;
@@ -500,7 +501,7 @@ fn entries_that_are_taken_leave_the_cache_only_if_no_member_needs_them() {
             view.append_shared(&batch).expect("fits");
             write(&mut log, &batch);
             view.persisted(view.last(), term);
-            in_writer.extend(Some(batch).filter(|_| random.u8(..4) == 0));
+            in_writer.extend((random.u8(..4) == 0).then_some(batch));
 
             let due = handed + 1..random.u64(handed..=view.last()) + 1;
             let (max_bytes, before) = (random.u64(..600), view.tail.first());

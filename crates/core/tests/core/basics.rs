@@ -1,6 +1,7 @@
 //! Several cores without threads, wired by hand. The test chooses each step, so every run is the same.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_core::{ChangeMembersError, MembersApplied, ProposeError, Role, StepError};
 use oarlock_membership::record::ConfChangeTransition;
 use oarlock_membership::{Change, ChangeEntry, ChangeError};

@@ -1,7 +1,8 @@
 //! The core asks for entries that are not in memory, for followers and for the state machine, and does not wait for
 //! them (O12).
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_core::Fetch;
 use oarlock_logstore::LogError;
 use oarlock_membership::{Change, ChangeEntry};

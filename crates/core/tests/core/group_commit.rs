@@ -1,8 +1,8 @@
 //! Group commit (O35). The clock stands unless a test moves it, so whatever happens in between has not waited.
 
+use std::assert_matches;
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_core::{Busy, Config, ProposeError};
 use oarlock_membership::{Change, ChangeEntry, ProposalId};
 use oarlock_sim::harness::Proposal;

@@ -1,6 +1,7 @@
 //! Future voters, expected members and demotions (M4 to M6, L10).
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_core::{Busy, ChangeMembersError, ProposeError, Role};
 use oarlock_membership::{Change, ChangeError, ChangeRequest};
 

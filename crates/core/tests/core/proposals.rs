@@ -1,6 +1,7 @@
 //! Proposals across changes of the leader: each gets one true result, without waiting for its deadline (O29).
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_core::{ProposeError, Unknown};
 use oarlock_membership::record::ConfChangeTransition;
 use oarlock_membership::{Change, ChangeEntry, ProposalId};

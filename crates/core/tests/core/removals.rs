@@ -1,6 +1,7 @@
 //! Removals leave a cluster that can elect a leader (O44), and a leader hands over before its own (M6).
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_core::{Busy, ProposeError, Role, StepError, Vitals};
 use oarlock_membership::record::ConfChangeTransition;
 use oarlock_membership::{Change, ChangeEntry};

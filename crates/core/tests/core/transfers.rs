@@ -1,7 +1,8 @@
 //! Transfers of the leadership delay writes, and refuse none. Those to dead members stop writes for one election
 //! timeout, however often they are requested (O53).
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_core::{Busy, Config, ProposeError, StepError, TransferError};
 use oarlock_membership::ChangeRequest;
 use raft::eraftpb::{Message, MessageType};

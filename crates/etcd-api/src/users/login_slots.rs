@@ -55,7 +55,7 @@ mod tests {
         task::{Context, Poll, Waker},
     };
 
-    use assert_matches::assert_matches;
+    use std::assert_matches;
 
     use super::*;
 

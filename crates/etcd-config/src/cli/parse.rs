@@ -346,9 +346,8 @@ fn on_command_line(matches: &ArgMatches, id: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::path::Path;
-
-    use assert_matches::assert_matches;
 
     use super::*;
     use crate::WalTool;

@@ -1,6 +1,7 @@
 //! The lifecycle of a group, and the cost of a group commit.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_grouplog::{
     Error, LogBatch, LogError, LogStore,
     logstore::{convert, testing::hard_state},

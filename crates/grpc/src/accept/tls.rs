@@ -58,7 +58,7 @@ enum HandshakeError {
     /// The client does not speak TLS. The socket stays open until the refusal is counted and logged.
     PlainText(TcpStream),
     /// The handshake failed. The socket still has to be closed.
-    Insecure(HandshakeFault, ClientStream),
+    Insecure(HandshakeFault, Box<ClientStream>),
 }
 
 impl TlsListener {
@@ -149,7 +149,7 @@ impl Acceptor {
             }
             Ok(Err(HandshakeError::Insecure(fault, socket))) => {
                 self.refusals.add(fault.label(), address, &fault);
-                let _ = timeout(CLOSE_TIMEOUT, close(socket)).await;
+                let _ = timeout(CLOSE_TIMEOUT, close(*socket)).await;
             }
             Ok(Err(HandshakeError::Gone(error))) => {
                 log::debug!(
@@ -190,7 +190,7 @@ impl Acceptor {
         match acceptor.accept(ClientStream::new(stream)).into_fallible().await {
             Ok(stream) => Ok(Stream::Tls(Box::new(stream))),
             Err((error, socket)) => match HandshakeFault::of_io(&error) {
-                Some(fault) => Err(HandshakeError::Insecure(fault, socket)),
+                Some(fault) => Err(HandshakeError::Insecure(fault, Box::new(socket))),
                 None => Err(HandshakeError::Gone(error)),
             },
         }

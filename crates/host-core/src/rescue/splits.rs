@@ -226,8 +226,8 @@ mod tests {
     fn all_ancestors_are_checked_although_the_parent_has_a_shorter_lineage() {
         let split = |parent| Split { parent, cluster: parent, index: 5 };
         let member = |group, last_index, depth, splits| Report {
-            lineage: Some(Lineage { root: 1, depth, splits }).filter(|_| depth > 0),
-            ..report(group, 1, last_index, Some(split(group - 1)).filter(|_| depth > 0))
+            lineage: (depth > 0).then_some(Lineage { root: 1, depth, splits }),
+            ..report(group, 1, last_index, (depth > 0).then(|| split(group - 1)))
         };
         let reports = [
             member(1, 4, 0, vec![]),

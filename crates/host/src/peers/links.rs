@@ -11,7 +11,7 @@ use oarlock_raftnode::hosted::{QuestionLink, SharedBackoff};
 use oarlock_raftnode::transport::{
     Lane, PeerError, QueueUsage, Shed, SnapshotDone, SnapshotEnvelope, Transport,
 };
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RecursiveRwLock};
 
 use super::backlog::Backlog;
 use super::bundles::{Bundles, Traffic};
@@ -32,7 +32,8 @@ pub(crate) struct Links {
     pub(crate) transport: Arc<dyn Transport>,
     pub(super) jobs: Arc<Jobs>,
     pub(crate) timing: Timing,
-    hosts: RwLock<BTreeMap<u32, Arc<Link>>>,
+    /// Readers do not queue behind a waiting writer, because they hold locks for which another reader may wait.
+    hosts: RecursiveRwLock<BTreeMap<u32, Arc<Link>>>,
     /// The next link id: this host's start number in the upper 32 bits, and a counter in the lower 32.
     next_id: AtomicU64,
     /// The hosts whose link has come up or gone down, and whose groups have not been woken for that yet.
@@ -105,7 +106,7 @@ impl Links {
             transport,
             jobs,
             timing,
-            hosts: RwLock::default(),
+            hosts: RecursiveRwLock::default(),
             next_id: AtomicU64::new(start << 32),
             changed: Mutex::default(),
             version: AtomicU64::new(1),
@@ -199,8 +200,7 @@ impl Links {
 
     /// Reads the link to a host, if there is one.
     pub(super) fn read<T>(&self, host: u32, read: impl FnOnce(&Arc<Link>) -> T) -> Option<T> {
-        // Do not queue behind a waiting writer, because callers hold locks for which another reader may wait.
-        self.hosts.read_recursive().get(&host).map(read)
+        self.hosts.read().get(&host).map(read)
     }
 
     /// The hosts that answer this one's heartbeats.

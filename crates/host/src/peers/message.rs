@@ -277,7 +277,7 @@ fn copy(payloads: &[Bytes]) -> Vec<Bytes> {
 
 #[cfg(test)]
 mod tests {
-    use assert_matches::assert_matches;
+    use std::assert_matches;
 
     use super::*;
 

@@ -353,7 +353,7 @@ impl Handler for Router {
         };
 
         self.receiving
-            .fetch_update(Relaxed, Relaxed, |taken| (taken < MAX_RECEIVING).then_some(taken + 1))
+            .try_update(Relaxed, Relaxed, |taken| (taken < MAX_RECEIVING).then_some(taken + 1))
             .map_err(|_| Refusal::Busy)?;
         let sender = member_id(host(from), message.from);
         let stored = catch_unwind(AssertUnwindSafe(|| {

@@ -1,9 +1,9 @@
 //! Version 1 of the host's record and of its hello, byte for byte.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_host::grouplog::{LogBatch, LogStore};
 use oarlock_host::raftnode::membership::{Change, Cluster, Member};
 use oarlock_host::raftnode::transport::{MemNetwork, PeerInfo, Refusal};

@@ -1,10 +1,10 @@
 //! Creating, finding, changing and removing groups.
 
+use std::assert_matches;
 use std::io::Read;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_host::grouplog::{Options, wal};
 use oarlock_host::raftnode::error::ChangeMembersError;
 use oarlock_host::raftnode::membership::{Change, Member};

@@ -1,11 +1,11 @@
 //! Directories that are wiped, old, or another host's.
 
+use std::assert_matches;
 use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
 use std::time::Instant;
 
-use assert_matches::assert_matches;
 use oarlock_host::grouplog::LogStore;
 use oarlock_host::raftnode::transport::TcpOptions;
 use oarlock_host::{Error, HostBuilder};

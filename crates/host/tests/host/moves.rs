@@ -1,9 +1,9 @@
 //! Moving members and leaderships to other hosts.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_host::raftnode::membership::Change;
 use oarlock_host::raftnode::raft::eraftpb::{Message, MessageType};
 use oarlock_host::raftnode::transport::MemNetwork;

@@ -1,10 +1,10 @@
 //! Backups, lost majorities and cold copies.
 
+use std::assert_matches;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-use assert_matches::assert_matches;
 use oarlock_host::grouplog::{LogBatch, LogStore};
 use oarlock_host::raftnode::SnapshotView;
 use oarlock_host::raftnode::transport::{MemNetwork, TcpOptions};

@@ -1,6 +1,7 @@
 //! Groups that fork. The simulation has the crashes, and state machines with their own data.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_host::grouplog::{LogBatch, LogStore};
 use oarlock_host::raftnode::NodeEnd;
 use oarlock_host::raftnode::error::NodeError;

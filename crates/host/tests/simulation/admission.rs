@@ -1,6 +1,7 @@
 //! Directed tests of which host may bootstrap a group, and which host must stop.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_host::Error;
 use oarlock_host::raftnode::Levels;
 use oarlock_host::raftnode::membership::Change;

@@ -385,8 +385,8 @@ impl StateMachine for List {
     fn restore(&mut self, at: SnapshotId, content: &mut dyn Read) -> Result<(), RestoreError> {
         let mut bytes = Vec::with_capacity(self.padding.len() + (4 << 10));
         content.read_to_end(&mut bytes)?;
-        let mut words =
-            bytes.strip_suffix(self.padding).unwrap_or_default().chunks_exact(8).map(word);
+        let (words, _) = bytes.strip_suffix(self.padding).unwrap_or_default().as_chunks::<8>();
+        let mut words = words.iter().map(|bytes| word(bytes));
         let [digest, start, end] = [(); 3].map(|()| words.next().unwrap_or(0));
         let state = State::new(at.index, start..end, words);
 

@@ -4,10 +4,10 @@
 //! A run grows a cluster, makes one kind of mistake, lets both sides go on, apart and then together, and puts the right
 //! directories back. Clients call every host. Mistakes begin at level 5, since lower levels have no history id.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use fastrand::Rng;
 use oarlock_host::raftnode::membership::Change;
 use oarlock_host::raftnode::{Applied, Pending, ProposeError, ReadError};

@@ -136,7 +136,8 @@ impl Walk<'_> {
 
 #[cfg(test)]
 mod tests {
-    use assert_matches::assert_matches;
+    use std::assert_matches;
+
     use proptest::prelude::*;
     use prost::Message;
 

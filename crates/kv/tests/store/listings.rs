@@ -1,6 +1,7 @@
 //! Answers that are encoded piece by piece (K7), while the store changes.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use fastrand::Rng;
 use oarlock_kv::{
     Answer, Listing, ReadError, Shared, Store,

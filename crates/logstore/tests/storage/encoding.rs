@@ -1,6 +1,7 @@
 //! The parts for a log store of one's own: the bytes of states and entries, and the state after a batch.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_logstore::encoding::{
     DecodeError, decode_entry, decode_state, encode_entry, encode_state,
 };

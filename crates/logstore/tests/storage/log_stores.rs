@@ -1,6 +1,7 @@
 //! Every log of this crate keeps the promises of `LogStore`.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_logstore::testing::{LogFixture, log_store};
 use oarlock_logstore::{LogStore, MemStore, convert};
 

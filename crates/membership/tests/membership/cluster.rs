@@ -1,6 +1,7 @@
 //! The applied membership: refused changes and the order of checks, the effect of changes, orders, agreement, storage.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_membership::record::{ClusterRecord, ConfChangeTransition, ConfState};
 use oarlock_membership::{
     Applied, Change, ChangeEntry, ChangeError, Cluster, Configuration, ConfigurationError,

@@ -1,6 +1,7 @@
 //! Raft's configuration: which changes are allowed, their results, and the configuration after a log.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_membership::record::{
     ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
 };

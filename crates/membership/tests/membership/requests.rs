@@ -1,6 +1,7 @@
 //! Conditions, demotions, later promotions and limits of learners, each on its way through a log entry.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_membership::record::{ConfChangeTransition, ConfChangeV2};
 use oarlock_membership::{
     Change, ChangeError, ChangeRequest, Cluster, Configuration, EntryKind, EntryView, Member,

@@ -1,6 +1,7 @@
 //! Plans for a forced standalone restart: the kept and the appended entries, and refused plans.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_membership::record::{ConfChangeTransition, ConfState};
 use oarlock_membership::{
     Change, ChangeEntry, Cluster, EntryKind, EntryView, HardState, History, Member, PlanError,

@@ -1,9 +1,9 @@
 //! Lost logs, imports and snapshots on disk, with openraft 0.10 and a state machine in memory.
 
+use std::assert_matches;
 use std::io::Read;
 use std::sync::Arc;
 
-use assert_matches::assert_matches;
 use oarlock_openraft::Error;
 use oarlock_openraft::v0_10::{DiskSnapshots, LogStore};
 use oarlock_wal::testing::{SimDisk, Unsynced};

@@ -1,9 +1,9 @@
 //! Which log a directory of snapshots belongs to, and what becomes of a damaged file.
 
+use std::assert_matches;
 use std::io;
 use std::path::Path;
 
-use assert_matches::assert_matches;
 use oarlock_openraft::v0_10::DiskSnapshots;
 use oarlock_openraft::{Encoding, Error, Json, MessagePack, Options};
 use oarlock_wal::repair::ApplyOptions;

@@ -1,9 +1,9 @@
 //! The log with openraft 0.10.
 
+use std::assert_matches;
 use std::io;
 use std::sync::Arc;
 
-use assert_matches::assert_matches;
 use futures_util::{Stream, StreamExt};
 use oarlock_openraft::v0_10::{DiskSnapshots, LogStore};
 use oarlock_wal::testing::{SimDisk, Unsynced};

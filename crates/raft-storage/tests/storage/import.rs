@@ -1,6 +1,7 @@
 //! Imports from a `MemStorage`, in every order of its indexes, with odd reads, and through power cuts.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_raft_storage::{Error, wal};
 use oarlock_wal::Vfs;
 use oarlock_wal::testing::{SimDisk, Unsynced};

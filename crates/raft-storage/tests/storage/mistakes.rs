@@ -1,9 +1,9 @@
 //! A user's mistakes are refused, and the advice of each refusal works.
 
+use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_raft_storage::{DiskStorage, Error, wal};
 use oarlock_wal::Vfs;
 use oarlock_wal::testing::{Op, SimDisk};

@@ -1,9 +1,9 @@
 //! Situations in which a loop around raft-rs needs more from its storage than entries and a hard state.
 #![cfg(feature = "protobuf-codec")]
 
+use std::assert_matches;
 use std::sync::Mutex;
 
-use assert_matches::assert_matches;
 use oarlock_wal::testing::Unsynced;
 use raft::eraftpb::EntryType;
 use raft::{Config, StateRole, Storage};

@@ -1,10 +1,10 @@
 //! The node that the storage builds has the members of its applied index, whenever the program learns that index.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_raft_storage::{DiskStorage, Error, Opened, Options, wal};
 use oarlock_wal::Vfs;
 use oarlock_wal::testing::SimDisk;

@@ -1,12 +1,12 @@
 //! A state machine that commits a batch of entries at once (O34).
 
+use std::assert_matches;
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_raftnode::apply::Fingerprint;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::Cluster;

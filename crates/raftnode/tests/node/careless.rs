@@ -1,10 +1,10 @@
 //! State machines and views that ignore errors, or move fewer bytes than they should (O57, O58).
 
+use std::assert_matches;
 use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, IoSlice, IoSliceMut, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_raftnode::apply::Step;
 use oarlock_raftnode::bootstrap::{
     Boot, BootError, boot, bootstrap_from_backup, bootstrap_from_state,

@@ -1,6 +1,7 @@
 //! Changes of the members, on running nodes.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_raftnode::NodeEnd;
 use oarlock_raftnode::error::ChangeMembersError;
 use oarlock_raftnode::membership::{Change, ChangeError};

@@ -1,8 +1,8 @@
 //! Nodes with all their threads, over a network and disks in memory.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::Unwelcome;
 use oarlock_raftnode::error::{NodeError, TransferError};
 use oarlock_raftnode::membership::Change;

@@ -1,11 +1,11 @@
 //! Entries that are not in memory are read by another thread, for followers and for the state machine. No other work
 //! waits for these reads (O12).
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::Boot;
 use oarlock_raftnode::error::NodeError;
 use oarlock_raftnode::raft::eraftpb::Entry;

@@ -1,10 +1,10 @@
 //! A sole founder on `NodeBuilder` listens before its first election (M9).
 
+use std::assert_matches;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, Unwelcome, boot_or_restart, bootstrap_from_backup};
 use oarlock_raftnode::error::{NodeError, StartError};
 use oarlock_raftnode::storage::{MemSnapshots, MemStore};

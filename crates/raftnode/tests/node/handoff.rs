@@ -1,11 +1,11 @@
 //! The handoff to an apply loop of the user's own: the guarantees for the loop, and the mistakes that end the node.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_raftnode::apply::{Apply, ApplyQueue, Step};
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::error::{NodeError, StartError};

@@ -1,10 +1,10 @@
 //! A log and a state machine that declare that they never block run on the node's thread, and no others do (O52).
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::sync::{Arc, mpsc};
 
-use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::{Change, Cluster, Member};
 use oarlock_raftnode::requests::Results;

@@ -1,8 +1,8 @@
 //! The order of effects, as a log that records its calls sees it.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_raftnode::NodeEnd;
 use oarlock_raftnode::bootstrap::Boot;
 use oarlock_raftnode::status::Role;

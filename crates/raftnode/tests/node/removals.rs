@@ -1,9 +1,9 @@
 //! Members that are removed while they lead, hang, or hear nothing more (O19, O44, O45).
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::membership::{Change, Cluster};
 use oarlock_raftnode::storage::{MemSnapshots, MemStore};

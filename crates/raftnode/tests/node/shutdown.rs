@@ -1,9 +1,9 @@
 //! How a running node ends: on request, by a failure, or with its last handle.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::error::NodeError;
 use oarlock_raftnode::membership::Cluster;

@@ -1,9 +1,9 @@
 //! A stalled disk or apply loop is reported, and holds up as little as possible (O12). A panic ends only the node.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::error::{Busy, NodeError};
 use oarlock_raftnode::status::{Observer, PeerState, Role, Stalled, Vitals};

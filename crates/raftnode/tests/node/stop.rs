@@ -1,13 +1,13 @@
 //! A stop closes the log, whatever the state machine is doing (O46).
 #![cfg(feature = "wal")]
 
+use std::assert_matches;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_raftnode::apply::{ApplyQueue, Step};
 use oarlock_raftnode::bootstrap::{Boot, boot_or_restart};
 use oarlock_raftnode::storage::WalOptions;

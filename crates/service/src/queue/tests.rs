@@ -1,10 +1,10 @@
 //! The queue against the real sessions, with attempts that are lost, late, refused or unanswered.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_raftnode::{Committed, StateMachine};
 use serde::{Deserialize, Serialize};
 

@@ -1,11 +1,11 @@
 //! Commands and reads: what a caller is told, and what has then happened.
 
+use std::assert_matches;
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_service::raftnode::ProposeError;
 use oarlock_service::raftnode::sessions::Limits;
 use oarlock_service::{Error, Node, NodeEvent, Service, Unknown};

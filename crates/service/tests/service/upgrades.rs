@@ -1,8 +1,8 @@
 //! A new version drops no stored field unasked, and its migration runs once, at one entry on all members.
 
+use std::assert_matches;
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_service::raftnode::{Levels, NodeEnd};
 use oarlock_service::{Entry, Error, Node, Service};
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 //! Waits for the state and for leadership, and work that is fenced by a term.
 
+use std::assert_matches;
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_service::Error;
 use oarlock_service::raftnode::error::WaitError;
 

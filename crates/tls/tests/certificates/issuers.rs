@@ -1,6 +1,7 @@
 //! Chains of certificates that `Authority` does not make: limits of issuers (C8, C9), and revocations (C7).
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_tls::Role;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,

@@ -357,14 +357,14 @@ fn read_up_to(reader: &mut impl BufRead, body: &mut Vec<u8>, len: usize) -> Resu
 }
 
 fn payload_lens(table: &[u8]) -> impl Iterator<Item = u32> {
-    table.chunks_exact(4).map(|len| u32::from_be_bytes([len[0], len[1], len[2], len[3]]))
+    table.as_chunks().0.iter().copied().map(u32::from_be_bytes)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::ops::Range;
 
-    use assert_matches::assert_matches;
     use proptest::prelude::*;
 
     use super::*;

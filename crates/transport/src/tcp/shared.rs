@@ -430,7 +430,7 @@ impl ConnectionPermit {
         limit: usize,
     ) -> Option<Self> {
         let counter = counter_of(shared);
-        let taken = counter.fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| {
+        let taken = counter.try_update(Ordering::AcqRel, Ordering::Acquire, |count| {
             (count < limit).then(|| count + 1)
         });
         taken.ok().map(|_| Self { shared: Arc::clone(shared), counter_of })

@@ -182,7 +182,7 @@ impl fmt::Display for Urls {
 
 #[cfg(test)]
 mod tests {
-    use assert_matches::assert_matches;
+    use std::assert_matches;
 
     use super::*;
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 use crate::common::{
     CLUSTER, Event, Recorder, assert_threads_end, envelope, outcome, stopped, wait_until,
 };
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use bytes::Bytes;
 use oarlock_transport::{
     Faults, FrameFault, Identity, Lane, MemNetwork, MemTransport, PeerError, Refusal,

@@ -2,7 +2,6 @@
 
 use std::net::TcpListener;
 
-use assert_matches::assert_matches;
 use bytes::Bytes;
 use oarlock_transport::{QUERY_MEMBERS, Refusal, SnapshotSendError, TcpOptions, Transport};
 use prost::Message;
@@ -61,9 +60,12 @@ fn an_acceptor_of_preview_1_gets_neither_a_lane_nor_a_snapshot() {
 
     let snapshot = begin_snapshot(&one, 5, &b"five."[..]);
     let _raw = Raw::accept(&listener, &preview_1(purpose::SNAPSHOT, 2, 1));
-    assert_matches!(snapshot.get(), Err(SnapshotSendError::Refused(Refusal::Protocol { reason })) => {
-        assert_names_both_ways(&reason);
-    });
+    match snapshot.get() {
+        Err(SnapshotSendError::Refused(Refusal::Protocol { reason })) => {
+            assert_names_both_ways(&reason);
+        }
+        other => panic!("{other:?}"),
+    }
     assert_owner_is_undisturbed(&owner);
 }
 

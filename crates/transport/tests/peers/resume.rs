@@ -1,12 +1,12 @@
 //! C5: a snapshot whose connection breaks continues where it stopped.
 
+use std::assert_matches;
 use std::io::{self, Cursor, Read};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_transport::{Refusal, SnapshotSendError, TcpOptions, TcpTransport, Transport};
 use parking_lot::Mutex;
 

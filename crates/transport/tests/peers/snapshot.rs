@@ -1,11 +1,11 @@
 //! Snapshots over TCP arrive completely or not at all, and the sender learns the outcome exactly once.
 
+use std::assert_matches;
 use std::io::{self, Cursor, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use bytes::Bytes;
 use oarlock_transport::{
     Lane, Refusal, SnapshotEnvelope, SnapshotSendError, TcpOptions, TcpTransport, Transport,

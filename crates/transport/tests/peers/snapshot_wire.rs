@@ -1,10 +1,10 @@
 //! The frames of snapshots, against golden bytes and a second implementation.
 
+use std::assert_matches;
 use std::io;
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_transport::{Refusal, SnapshotSendError, TcpOptions, TcpTransport, Transport};
 
 use crate::common::content::{MIB, UNKNOWN_LEN, begin_snapshot};

@@ -10,7 +10,8 @@ use crate::common::{
     BOUND, CLUSTER, Event, NOWHERE, Recorder, assert_threads_end, envelope, member_at, raw,
     returns, stopped, url, wait_until, with_growing_timeout, without_timeouts,
 };
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use bytes::Bytes;
 use oarlock_transport::{
     Envelope, FrameFault, Identity, Lane, PeerError, QueryError, Refusal, Shed, TcpError,

@@ -1,11 +1,11 @@
 //! Members that check one another's certificates.
 
+use std::assert_matches;
 use std::fs;
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use bytes::Bytes;
 use oarlock_ports::require_addresses;
 use oarlock_transport::tls::{Authority, Request, Tls, TlsError, TlsOptions};

@@ -96,12 +96,12 @@ impl Trailer {
         out[8..12].copy_from_slice(&MAGIC);
         let words = [segment.0, flags, self.n, self.terms, self.end, self.chain];
         // 36..40: reserved.
-        for (field, word) in out[12..36].chunks_exact_mut(4).zip(words) {
-            field.copy_from_slice(&word.to_le_bytes());
+        for (field, word) in out[12..36].as_chunks_mut().0.iter_mut().zip(words) {
+            *field = word.to_le_bytes();
         }
-        for (field, word) in out[40..].chunks_exact_mut(8).zip([self.first, base.index, base.term])
-        {
-            field.copy_from_slice(&word.to_le_bytes());
+        let words = [self.first, base.index, base.term];
+        for (field, word) in out[40..].as_chunks_mut().0.iter_mut().zip(words) {
+            *field = word.to_le_bytes();
         }
 
         out[4..8].copy_from_slice(&self.crc.to_le_bytes());
@@ -126,8 +126,8 @@ impl Trailer {
             return None;
         }
 
-        let terms = body.get(padded(self.n as usize * 4)..)?.chunks_exact(16);
-        let terms: Vec<_> = terms.map(|run| (u64_at(run, 0), u64_at(run, 8))).collect();
+        let (terms, _) = body.get(padded(self.n as usize * 4)..)?.as_chunks::<16>();
+        let terms: Vec<_> = terms.iter().map(|run| (u64_at(run, 0), u64_at(run, 8))).collect();
 
         let is_ascending = terms.is_sorted_by(|(index, term), (next_index, next_term)| {
             index < next_index && term != next_term

@@ -50,8 +50,8 @@ impl<'a> HeaderSearch<'a> {
     /// Goes to the next offset that may hold a header: in every version, the kind is not zero and the reserved field is
     /// zero. This check skips most offsets, both in zeros and in the old contents of a recycled file.
     fn advance(&mut self) -> Option<usize> {
-        let mut words = self.bytes.get(self.at + 8..)?.chunks_exact(8);
-        let at = self.at + 8 * words.position(|word| is_plausible(u64_at(word, 0)))?;
+        let (words, _) = self.bytes.get(self.at + 8..)?.as_chunks::<8>();
+        let at = self.at + 8 * words.iter().position(|word| is_plausible(u64_at(word, 0)))?;
         self.at = at + 8;
         Some(at)
     }

@@ -39,6 +39,8 @@ pub(crate) struct Writer {
     counts: FooterCounts,
     /// The caller takes these, and reports them when it has given back the lock.
     pub(super) unreported: Unreported,
+    /// How often an append has taken the lock.
+    pub(super) turns: u64,
 }
 
 impl Writer {
@@ -53,6 +55,7 @@ impl Writer {
             staging: Staging::default(),
             counts,
             unreported,
+            turns: 0,
         }
     }
 

@@ -1,8 +1,8 @@
 //! The log without faults, and the requests that it refuses.
 
+use std::assert_matches;
 use std::ops::ControlFlow;
 
-use assert_matches::assert_matches;
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Batch, Entry, EntryRef, Error, HardState, SnapshotMark, Wal};
 

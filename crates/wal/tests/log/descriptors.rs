@@ -1,8 +1,8 @@
 //! A lack of file descriptors poisons nothing, and skips no sync of a directory (O50).
 
+use std::assert_matches;
 use std::sync::Arc;
 
-use assert_matches::assert_matches;
 use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Error, SnapshotMark, Wal, snapshot};
 

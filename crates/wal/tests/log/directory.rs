@@ -1,10 +1,10 @@
 //! The log in somebody else's process: its directory moves or vanishes, and its handles are dropped (W7, W10).
 
+use std::assert_matches;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{env, fs, process, thread};
 
-use assert_matches::assert_matches;
 use oarlock_wal::snapshot::SnapshotStore;
 use oarlock_wal::{Batch, Error, Maintainer, Options, RealVfs, SnapshotMark, Vfs, Wal};
 

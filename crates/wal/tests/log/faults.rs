@@ -1,8 +1,8 @@
 //! Disks that report errors: EIO poisons the log for good, a full disk only pauses it.
 
+use std::assert_matches;
 use std::path::Path;
 
-use assert_matches::assert_matches;
 use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Error, HardState, NoRoom, SnapshotMark, Vfs, Wal};
 

@@ -1,7 +1,8 @@
 //! Footers: with them, segments need not be read when the log opens, and their entries take no heap. A footer that
 //! contradicts the frames is not believed.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_wal::testing::{Event, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Entry, Error, SegmentId, SnapshotMark, Wal};
 

@@ -2,12 +2,12 @@
 //!
 //! Tests that count threads run in a child process, where no other test has a log.
 
+use std::assert_matches;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
-use assert_matches::assert_matches;
 use oarlock_wal::testing::SimDisk;
 use oarlock_wal::{Error, Maintainer, Options};
 

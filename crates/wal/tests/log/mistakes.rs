@@ -1,5 +1,6 @@
 //! The log in the hands of a hurried program: replaced entries, mixed tickets, and callbacks that block or panic.
 
+use std::assert_matches;
 use std::ffi::OsString;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -8,7 +9,6 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_wal::testing::{Op, SimDisk, Unsynced};
 use oarlock_wal::vfs::{Access, File, Lock};
 use oarlock_wal::{Batch, Entry, Error, HardState, Observer, SnapshotMark, Vfs, Wal};

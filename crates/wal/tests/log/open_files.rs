@@ -1,8 +1,8 @@
 //! Descriptors and maps are bounded, and a log that has no maps reads with `pread` (W11).
 
+use std::assert_matches;
 use std::fs;
 
-use assert_matches::assert_matches;
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Batch, Entry, Error, Options, SnapshotMark, Wal};
 

@@ -1,8 +1,8 @@
 //! A repair keeps what an intact snapshot holds, and reports whatever else it may lose (W14).
 
+use std::assert_matches;
 use std::ops::Range;
 
-use assert_matches::assert_matches;
 use fastrand::Rng;
 use oarlock_wal::repair::{ApplyOptions, Doubt, Plan, Remedy, RepairError, Severity};
 use oarlock_wal::testing::{SimDisk, Unsynced};

@@ -287,7 +287,7 @@ fn what_a_reader_holds_is_never_written_over() {
             log.close().expect("closes");
             log = options.open(tmp.path()).expect("opens");
         }
-        let closed = Some(closed).filter(|_| held_by == "a closed handle");
+        let closed = (held_by == "a closed handle").then_some(closed);
 
         append(&log, &Batch::compact(SnapshotMark::new(39, 1, "")));
         assert_eq!(log.release(40).expect("covered").segments, 3);

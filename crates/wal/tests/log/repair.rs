@@ -1,8 +1,8 @@
 //! Repair: the plan, the copy and the cut. The plan reports every loss of an acknowledged entry.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 
-use assert_matches::assert_matches;
 use oarlock_wal::repair::{ApplyOptions, Cut, Finding, Plan, Remedy, RepairError, Severity};
 use oarlock_wal::testing::{Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::{Batch, Content, Damage, Entry, Error, HardState, SnapshotMark, Vfs, Wal};

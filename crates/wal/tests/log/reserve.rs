@@ -1,8 +1,8 @@
 //! A segment that is made ahead gets zeros. The space of an awaited one is only reserved.
 
+use std::assert_matches;
 use std::os::unix::fs::MetadataExt;
 
-use assert_matches::assert_matches;
 use oarlock_wal::testing::{Fault, Op, SimDisk};
 use oarlock_wal::{Batch, Error, Options, RealVfs, SnapshotMark, Vfs, Wal};
 

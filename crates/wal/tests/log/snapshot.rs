@@ -1,10 +1,10 @@
 //! Snapshot files: a committed file is whole, a damaged one is refused, and a file that is being read stays.
 
+use std::assert_matches;
 use std::fs;
 use std::io::{self, BufRead, IoSlice, IoSliceMut, Read, Write};
 use std::path::{Path, PathBuf};
 
-use assert_matches::assert_matches;
 use oarlock_wal::RealVfs;
 use oarlock_wal::snapshot::{
     Damage, Error, Options, SnapshotFile, SnapshotId, SnapshotReader, SnapshotStore,

@@ -1,10 +1,10 @@
 //! Snapshot files on a disk that crashes and fails: nothing, or the whole file.
 
+use std::assert_matches;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use assert_matches::assert_matches;
 use oarlock_wal::Vfs;
 use oarlock_wal::snapshot::{Error, Options, SnapshotStore};
 use oarlock_wal::testing::{Event, Fault, Op, SimDisk};

@@ -1,5 +1,6 @@
 //! Many threads on one log: group commit, maintenance, closing.
 
+use std::assert_matches;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_ports::wait_until;
 use oarlock_wal::testing::{Event, Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::vfs::{Access, File, Lock};

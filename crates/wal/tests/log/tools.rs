@@ -1,10 +1,10 @@
 //! What tools rely on: one writer at a time, readers that change nothing, files for their owner only.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use assert_matches::assert_matches;
 use oarlock_wal::examine::{End, Progress, SnapshotState};
 use oarlock_wal::testing::{Event, Op, SimDisk, Unsynced};
 use oarlock_wal::{

@@ -1,9 +1,9 @@
 //! Entries that are removed or replaced, also while they are read (W12, W13).
 
+use std::assert_matches;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use assert_matches::assert_matches;
 use oarlock_wal::testing::{SimDisk, Unsynced};
 use oarlock_wal::{Batch, Content, EntryId, Error, SnapshotMark, Wal};
 

@@ -1,6 +1,7 @@
 //! Tests of the encoding of messages: round trips, fixed bytes, limits, and malformed input.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_logstore::{convert, testing};
 use proptest::prelude::*;
 use raft::eraftpb::{ConfState, EntryType, Snapshot};

@@ -1,4 +1,5 @@
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_membership::{Change, Member, ProposalId};
 use proptest::prelude::*;
 

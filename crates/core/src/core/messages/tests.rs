@@ -1,8 +1,8 @@
 //! Tests each rule of the validator with a table of messages, and all rules together in front of real raft-rs nodes.
 
+use std::assert_matches;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use assert_matches::assert_matches;
 use oarlock_logstore::testing::{entries, entry, hard_state, mark};
 use oarlock_logstore::{LogBatch, LogStore, MemStore, SnapshotMark, convert};
 use oarlock_wire::{Refused, View, check_conf_state, validate};

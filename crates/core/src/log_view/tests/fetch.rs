@@ -1,6 +1,6 @@
 //! Tests of the reads that another thread makes for a `LogView`.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
 
 use super::*;
 

@@ -1,9 +1,9 @@
 //! For each check of a boot, a log that fails it.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_core::bootstrap::{Boot, BootError, Metadata, boot};
 use oarlock_logstore::testing::hard_state;
 use oarlock_logstore::{

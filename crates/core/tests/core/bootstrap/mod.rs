@@ -12,9 +12,9 @@ mod restores;
 mod standalone;
 mod verdicts;
 
+use std::assert_matches;
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_core::bootstrap::{Boot, BootError, Metadata, Recovered, boot, is_initialised};
 use oarlock_logstore::{LogBatch, LogStore, MemSnapshots, MemStore};
 use oarlock_membership::{Change, Cluster, Member};

@@ -1,8 +1,8 @@
 //! The state of a stopped member is the one that a start would reach.
 
+use std::assert_matches;
 use std::io::{self, Read, Write};
 
-use assert_matches::assert_matches;
 use oarlock_core::bootstrap::{BootError, bootstrap_from_backup};
 use oarlock_core::driver::replay::{ReplayError, replay};
 use oarlock_core::{ApplyError, Committed, NodeError, RestoreError, SnapshotView, StateMachine};

@@ -1,6 +1,7 @@
 //! The record of a restore that has begun (O57).
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_core::StartError;
 use oarlock_core::bootstrap::{
     Boot, Metadata, Standalone, begin_restore, boot, bootstrap_from_state, end_restore,

@@ -1,6 +1,7 @@
 //! Forced standalone restart, to the point where the survivor leads alone.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_core::bootstrap::{Boot, BootError, Metadata, Standalone, plan_standalone};
 use oarlock_logstore::testing::hard_state;
 use oarlock_logstore::{LogBatch, convert};

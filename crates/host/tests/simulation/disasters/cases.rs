@@ -1,8 +1,8 @@
 //! One directed test for each rule of restores and rescues.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
-use assert_matches::assert_matches;
 use oarlock_host::raftnode::membership::Change;
 use oarlock_host::raftnode::storage::LogStore;
 use oarlock_host::raftnode::wal::testing::{SimDisk, Unsynced};

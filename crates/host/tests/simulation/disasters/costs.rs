@@ -1,8 +1,8 @@
 //! The cost of removed groups, in bytes and messages (H27).
 
+use std::assert_matches;
 use std::ops::Range;
 
-use assert_matches::assert_matches;
 use oarlock_host::Error;
 use oarlock_host::raftnode::storage::LogStore;
 use oarlock_host::raftnode::wal::testing::Unsynced;

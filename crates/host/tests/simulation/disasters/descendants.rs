@@ -1,8 +1,8 @@
 //! Rescues and returns of hosts that have missed several generations of splits.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
-use assert_matches::assert_matches;
 use oarlock_host::raftnode::wal::testing::SimDisk;
 use oarlock_host::{Error, Obstacle, host_of};
 

@@ -1,9 +1,9 @@
 //! Hosts 1 and 2 commit a split, and host 2 loses power before it learns of the commit. Nothing makes host 2 discard
 //! that entry, so the child's keys survive the loss of host 1 (H13).
 
+use std::assert_matches;
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_host::raftnode::membership::{Change, ChangeRequest, Member};
 use oarlock_host::raftnode::wal::testing::Unsynced;
 use oarlock_host::{Awaited, Error, Obstacle};

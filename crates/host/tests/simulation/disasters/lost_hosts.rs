@@ -1,6 +1,7 @@
 //! Which hosts a rescue may name as lost, and what becomes of their ids.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_host::{Error, Obstacle, Stayed};
 
 use super::cases::{backup, site};

@@ -16,9 +16,9 @@ mod shards;
 mod site;
 mod stalls;
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
-use assert_matches::assert_matches;
 use fastrand::Rng;
 use oarlock_host::raftnode::wal::testing::Unsynced;
 use oarlock_host::raftnode::{Applied, Pending, ProposeError};

@@ -58,7 +58,7 @@ impl<'a> Writer<'a> {
 
         let pages = self.pages.next;
         let mut first = vec![0; RESERVED_PAGES as usize * PAGE as usize];
-        for (id, page) in (0_u64..).zip(first.chunks_exact_mut(PAGE as usize)) {
+        for (id, page) in (0_u64..).zip(first.as_chunks_mut::<{ PAGE as usize }>().0) {
             page[..8].copy_from_slice(&id.to_le_bytes());
             if id == FREELIST_PAGE {
                 page[8..10].copy_from_slice(&kind::FREE.to_le_bytes());

@@ -1,6 +1,7 @@
 //! A member moves in with its log and its snapshot.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_openraft::Error;
 use oarlock_openraft::v0_9::DiskSnapshots;
 use oarlock_wal::testing::{SimDisk, Unsynced};

@@ -6,14 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
+use parking_lot::{MappedRecursiveRwLockReadGuard, RecursiveRwLock, RecursiveRwLockReadGuard};
 
 /// Empty before the node has started, and after it has ended.
-pub(crate) struct Lent<T: ?Sized>(RwLock<Option<Arc<T>>>);
+pub(crate) struct Lent<T: ?Sized>(RecursiveRwLock<Option<Arc<T>>>);
 
 impl<T: ?Sized> Lent<T> {
     pub(crate) const fn empty() -> Self {
-        Self(RwLock::new(None))
+        Self(RecursiveRwLock::new(None))
     }
 
     pub(crate) fn set(&self, part: Arc<T>) {
@@ -21,13 +21,13 @@ impl<T: ?Sized> Lent<T> {
     }
 
     /// The caller never drops the part, so it may be one of the transport's threads.
-    pub(crate) fn get(&self) -> Option<MappedRwLockReadGuard<'_, T>> {
-        RwLockReadGuard::try_map(self.0.read_recursive(), Option::as_deref).ok()
+    pub(crate) fn get(&self) -> Option<MappedRecursiveRwLockReadGuard<'_, T>> {
+        RecursiveRwLockReadGuard::try_map(self.0.read(), Option::as_deref).ok()
     }
 
     /// For the node's own threads, while they wait for peers. The caller may be the last to drop the part.
     pub(crate) fn share(&self) -> Option<Arc<T>> {
-        self.0.read_recursive().clone()
+        self.0.read().clone()
     }
 
     /// Drops the part on this thread. Returns `false` if a call of it lasts for longer than `timeout`.

@@ -1,6 +1,7 @@
 //! Requests about members that need a level, and the profiles of members.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_raftnode::error::ChangeMembersError;
 use oarlock_raftnode::membership::{Change, ChangeEntry, ChangeError, Levels, Profile};
 

@@ -1,11 +1,11 @@
 //! Waits as futures, work on request, and settings that change while a node runs (O42).
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use assert_matches::assert_matches;
 use oarlock_raftnode::error::{Busy, ConfigError, WaitError};
 use oarlock_raftnode::membership::Change;
 use oarlock_raftnode::{NodeEnd, ProposeError};

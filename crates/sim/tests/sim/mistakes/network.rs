@@ -38,8 +38,8 @@ impl World {
     }
 
     pub(super) fn partition(&mut self, side: &[usize]) {
-        for at in 0..MACHINES {
-            self.machines[at].side = side.contains(&at);
+        for (at, machine) in self.machines.iter_mut().enumerate() {
+            machine.side = side.contains(&at);
         }
         for other in (0..MACHINES).filter(|other| !side.contains(other)) {
             for at in side {

@@ -1,6 +1,7 @@
 //! Tests of the header's bytes: round trips, fixed encodings, and malformed input.
 
-use assert_matches::assert_matches;
+use std::assert_matches;
+
 use oarlock_logstore::testing;
 use proptest::prelude::*;
 

@@ -1,8 +1,8 @@
 //! Tests of the window's verdicts and its encoding, also against a model that remembers every id.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
-use assert_matches::assert_matches;
 use proptest::prelude::*;
 
 use super::*;
