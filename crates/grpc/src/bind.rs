@@ -250,7 +250,8 @@ mod tests {
         }
         assert!(env::var("OARLOCK_REQUIRE").as_deref() != Ok("all"), "the test needs {file}");
         let binary = env::current_exe().ok();
-        let default = || Some(binary?.ancestors().nth(3)?.join("skipped-tests.txt"));
+        let is_target = |dir: &&Path| dir.join("CACHEDIR.TAG").exists();
+        let default = || Some(binary?.ancestors().find(is_target)?.join("skipped-tests.txt"));
         if let Some(skips) = env::var_os("OARLOCK_SKIPS").map(Into::into).or_else(default) {
             let line = format!("{file}\t{}\n", thread::current().name().unwrap_or("a test"));
             let skips = fs::File::options().create(true).append(true).open(skips);
