@@ -104,7 +104,8 @@ impl Reader {
 
     /// The range on this host that covers `key`.
     pub fn owner(&self, key: &str) -> Result<Option<u64>, Failure> {
-        let Some(last) = self.0.open_table(STARTS)?.range(..=key)?.next_back() else {
+        let starts = self.0.open_table(STARTS)?;
+        let Some(last) = starts.range(..=key)?.next_back() else {
             return Ok(None);
         };
         let range = last?.1.value();
@@ -118,8 +119,8 @@ impl Reader {
     pub fn scan(
         &self,
         bounds: &Bounds,
-    ) -> Result<redb::Range<'static, &'static str, &'static str>, Failure> {
-        Ok(self.0.open_table(KEYS)?.range::<&str>(bounds.as_range())?)
+    ) -> Result<redb::OwnedRange<&'static str, &'static str>, Failure> {
+        Ok(self.0.open_table(KEYS)?.range_owned(bounds.as_range())?)
     }
 
     /// The number of keys in all ranges.
@@ -142,7 +143,7 @@ impl Tables<'_> {
     }
 
     pub fn count(&self, bounds: &Bounds) -> Result<u64, Failure> {
-        let mut keys = self.keys.range::<&str>(bounds.as_range())?;
+        let mut keys = self.keys.range(bounds.as_range())?;
         Ok(keys.try_fold(0, |count, key| key.map(|_| count + 1))?)
     }
 
@@ -168,7 +169,7 @@ impl Tables<'_> {
     pub fn delete_unowned(&mut self, bounds: &Bounds) -> Result<(), Failure> {
         let mut owners = records(&self.ranges)?;
         owners.retain(|(_, owner)| owner.bounds.overlaps(bounds));
-        Ok(self.keys.retain_in::<&str, _>(bounds.as_range(), |key, _| {
+        Ok(self.keys.retain_in(bounds.as_range(), |key, _| {
             owners.iter().any(|(_, owner)| owner.bounds.contains(key))
         })?)
     }

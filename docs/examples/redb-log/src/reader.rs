@@ -7,7 +7,7 @@ use oarlock_raftnode::raft::eraftpb::Entry;
 use oarlock_raftnode::storage::encoding::decode_entry;
 use oarlock_raftnode::storage::{LogError, LogReader, LogState};
 use parking_lot::Mutex;
-use redb::ReadOnlyTable;
+use redb::{ReadOnlyTable, ReadableTable};
 
 use crate::error::{failed, missing};
 

@@ -8,7 +8,7 @@ use std::{fmt, io};
 use oarlock_raftnode::raft::eraftpb::Entry;
 use oarlock_raftnode::storage::encoding::{decode_state, encode_entry, encode_state};
 use oarlock_raftnode::storage::{LogBatch, LogError, LogReader, LogState, LogStore};
-use redb::{Database, Durability, ReadableDatabase, TableDefinition};
+use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 
 use crate::error::failed;
 use crate::reader::{Reader, Terms, Version};

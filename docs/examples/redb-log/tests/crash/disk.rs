@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use redb::{Database, StorageBackend};
+use redb::{BackendError, Database, StorageBackend};
 use redb_log::RedbLog;
 
 /// The unit that a disk writes completely or not at all.
@@ -89,32 +89,32 @@ impl File {
 }
 
 impl StorageBackend for Disk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.powered()?.written.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         out.copy_from_slice(self.powered()?.range(offset, out.len())?);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         resize(&mut self.powered()?.written, len as usize);
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let file = &mut *self.powered()?;
         let left = file.syncs_until_failure;
         file.syncs_until_failure = left.and_then(|left| left.checked_sub(1));
         if left == Some(0) {
-            return Err(io::Error::other("injected fault"));
+            return Err(io::Error::other("injected fault").into());
         }
         file.synced.clone_from(&file.written);
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.powered()?.range(offset, data.len())?.copy_from_slice(data);
         Ok(())
     }
