@@ -230,8 +230,9 @@ impl State {
     }
 
     fn replay_entries(&mut self, frame: &Frame<'_>) -> Result<(), Contradiction> {
-        let last = self.index.last();
-        if frame.first_index == 0 || frame.first_index > last.saturating_add(1) {
+        let continues = (1..=self.index.last() + 1).contains(&frame.first_index);
+        let end = frame.first_index.checked_add(frame.n.into());
+        if !continues || end.is_none() {
             return Err(Contradiction);
         }
 

@@ -147,9 +147,11 @@ impl<'a> Frame<'a> {
         (self.n as usize == MARK_ID_LEN).then_some(EntryId { index, term })
     }
 
-    /// The checkpoint, or `None` if the body is no such message.
+    /// The checkpoint, or `None` if the body is no such message, or names an index that no entry can have.
     pub(crate) fn checkpoint(&self) -> Option<Checkpoint> {
-        Checkpoint::decode(self.content()).ok()
+        let checkpoint = Checkpoint::decode(self.content()).ok()?;
+        let covered = checkpoint.mark().map_or(0, |mark| mark.index);
+        (checkpoint.last().index.max(covered) < u64::MAX).then_some(checkpoint)
     }
 
     /// The entries of a frame of entries, in order.

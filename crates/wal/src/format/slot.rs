@@ -30,6 +30,9 @@ pub(crate) struct Slot {
 
 const CLEAN: u64 = 1;
 
+/// No writer counts this far. The limit keeps the next counters from overflowing.
+const MAX_COUNTER: u64 = u64::MAX / 2;
+
 /// The contents of one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SlotState {
@@ -86,7 +89,7 @@ impl Slot {
         };
 
         let known = u64_at(bytes, 40) & !CLEAN == 0 && slot.offset() == at.offset();
-        if known && key.crc(at, &bytes[4..]) == u32_at(bytes, 0) {
+        if known && slot.counter <= MAX_COUNTER && key.crc(at, &bytes[4..]) == u32_at(bytes, 0) {
             SlotState::Valid(slot)
         } else {
             SlotState::Damaged
@@ -123,5 +126,13 @@ mod tests {
             bad[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(Slot::decode(&bad, key, at), SlotState::Damaged, "bit {bit}");
         }
+    }
+
+    #[test]
+    fn a_counter_that_no_writer_can_reach_is_damage() {
+        let (key, segment) = (ChecksumKey(1), SegmentId(4));
+        let slot = Slot { counter: u64::MAX, durable: Position::default(), clean: false };
+        let at = Lsn::new(segment, slot.offset());
+        assert_eq!(Slot::decode(&slot.encode(key, segment), key, at), SlotState::Damaged);
     }
 }
