@@ -64,8 +64,15 @@ const USERS: u16 = 4;
 const CHECKPOINTS: u16 = 5;
 /// Bytes of the longest key or value: many times what a request can carry.
 pub(crate) const MAX_LEN: u32 = 1 << 30;
-/// The last revision that an image can have: enough for a million changes a second in 140,000 years.
-pub(crate) const MAX_REVISION: i64 = i64::MAX / 2;
+
+// A store begins at a revision of a user's choice after a skip or a restore, and what it then writes has to be read
+// again. So each of these limits leaves room for a million changes a second in 36,000 years before the next.
+/// The last revision to which a store can skip.
+pub(crate) const MAX_SKIPPED_REVISION: i64 = i64::MAX / 2;
+/// The last revision that a backup can have.
+pub(crate) const MAX_RESTORED_REVISION: i64 = i64::MAX / 4 * 3;
+/// The last revision that an image can have.
+const MAX_REVISION: i64 = i64::MAX / 8 * 7;
 
 /// The first byte of each record from format 2 on.
 mod tag {

@@ -1,11 +1,11 @@
 //! Lets a restored or rescued store continue at a later revision.
 
-use crate::{Store, image::MAX_REVISION};
+use crate::{Store, image::MAX_SKIPPED_REVISION};
 
 /// The skip would exceed the highest possible revision: skip fewer revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{count} revisions cannot follow revision {revision}: the last possible one is {MAX_REVISION}"
+    "{count} revisions cannot follow revision {revision}: the last possible one is {MAX_SKIPPED_REVISION}"
 )]
 #[non_exhaustive]
 pub struct TooManyRevisions {
@@ -34,13 +34,15 @@ impl Store {
     /// # Ok::<(), oarlock_kv::TooManyRevisions>(())
     /// ```
     pub fn skip_revisions(&mut self, count: u64) -> Result<(), TooManyRevisions> {
+        if count == 0 {
+            return Ok(());
+        }
+
         let revision = self.revision;
         let later = i64::try_from(count).ok().and_then(|count| revision.checked_add(count));
-        let later = later.filter(|later| *later <= MAX_REVISION);
+        let later = later.filter(|later| *later <= MAX_SKIPPED_REVISION);
         self.revision = later.ok_or(TooManyRevisions { revision, count })?;
-        if count > 0 {
-            self.forget_history();
-        }
+        self.forget_history();
         Ok(())
     }
 }
@@ -87,11 +89,11 @@ mod tests {
     #[test]
     fn no_revision_is_beyond_the_last_one() {
         let mut store = Store::default();
-        for count in [u64::MAX, i64::MAX as u64, MAX_REVISION as u64] {
+        for count in [u64::MAX, i64::MAX as u64, MAX_SKIPPED_REVISION as u64] {
             let refused = Err(TooManyRevisions { revision: 1, count });
             assert_eq!(store.skip_revisions(count), refused);
         }
-        store.skip_revisions(MAX_REVISION as u64 - 1).expect("the last one");
-        assert_eq!(store.revision(), MAX_REVISION);
+        store.skip_revisions(MAX_SKIPPED_REVISION as u64 - 1).expect("the last one");
+        assert_eq!(store.revision(), MAX_SKIPPED_REVISION);
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-use crate::image::{MAX_LEN, MAX_REVISION};
+use crate::image::{MAX_LEN, MAX_RESTORED_REVISION};
 
 /// What was read from a backup.
 #[derive(Debug)]
@@ -181,7 +181,7 @@ impl Loader {
         if schema::COMPACTIONS.contains(&key) {
             let compacted =
                 RevisionKey::decode(value).ok_or("a revision has another form")?.revision;
-            if !(0..=MAX_REVISION).contains(&compacted) {
+            if !(0..=MAX_RESTORED_REVISION).contains(&compacted) {
                 return Err("a revision is beyond the limit");
             }
 
@@ -215,7 +215,7 @@ impl Loader {
         let KeyValue { key, create_revision, mod_revision, version, value, lease } =
             KeyValue::decode(value).map_err(|_| "it is not a key with its value")?;
         let RevisionKey { revision, is_deletion, .. } = made;
-        if !(1..=MAX_REVISION).contains(&revision) {
+        if !(1..=MAX_RESTORED_REVISION).contains(&revision) {
             return Err("a revision is beyond the limit"); // a negative one comes last, and would count as compacted
         }
 
@@ -241,8 +241,8 @@ impl Loader {
                 None => return Err("a key that is not there is deleted"),
             }
         } else if is_compacted {
-            let is_possible =
-                (2..=revision).contains(&create_revision) && (1..=MAX_REVISION).contains(&version);
+            let is_possible = (2..=revision).contains(&create_revision)
+                && (1..=MAX_RESTORED_REVISION).contains(&version);
             if !is_possible {
                 return Err("the numbers of a key are impossible");
             }

@@ -12,7 +12,7 @@ use super::{
     status,
     users::{PermissionEntry, RoleEntry, UserEntry},
 };
-use crate::{Store, pb::KeyValue};
+use crate::{Store, image::MAX_RESTORED_REVISION, pb::KeyValue};
 
 // The sizes of a page and of its header, and the offsets of fields in the header. `bolt` describes the format.
 const PAGE: usize = 4096;
@@ -423,4 +423,21 @@ fn pages_that_contradict_each_other_are_refused() {
     }
     let error = status(&&shared[..]).expect_err("entries share bytes");
     assert!(error.to_string().contains("in another one"), "{error}");
+}
+
+#[test]
+fn a_store_from_a_backup_at_the_highest_revision_can_be_written_to_and_read_again() {
+    let at = |revision| {
+        let history = vec![put("a", revision, revision, 1, 0)];
+        restored(&[(schema::KEY, history), (schema::META, compacted(Some(revision), revision))])
+    };
+    at(MAX_RESTORED_REVISION + 1).expect_err("beyond the limit");
+    let mut store = at(MAX_RESTORED_REVISION).expect("the limit").store;
+    let put = crate::pb::PutRequest { key: "a".into(), ..Default::default() };
+    store.apply(&crate::pb::command::Op::Put(put), crate::Answer::Unwanted).expect("a put");
+
+    let mut image = Vec::new();
+    store.write_image(0, &mut image).expect("memory");
+    let (restarted, _) = Store::read_image(&mut &image[..]).expect("as written");
+    assert_eq!(restarted.revision(), MAX_RESTORED_REVISION + 1);
 }

@@ -330,3 +330,19 @@ fn a_watch_from_before_a_restore_is_told_the_compacted_revision() {
     let mut answers = std::iter::from_fn(|| stream.next(std::time::Duration::ZERO));
     assert_eq!(answers.find(|it| it.canceled).map(|it| it.compact_revision), Some(101));
 }
+
+#[test]
+fn a_store_that_has_skipped_the_most_revisions_can_be_written_to_and_read_again() {
+    let mut store = Store::default();
+    store.skip_revisions(i64::MAX as u64 / 2 - 1).expect("the limit");
+    store.skip_revisions(1).expect_err("beyond the limit");
+    let put = PutRequest { key: "a".into(), ..Default::default() };
+    store.apply(&Op::Put(put), Answer::Unwanted).expect("a put");
+    store.skip_revisions(0).expect("nothing is skipped");
+
+    let mut image = Vec::new();
+    store.write_image(0, &mut image).expect("memory");
+    let (restarted, _) = Store::read_image(&mut &image[..]).expect("as written");
+    assert_eq!(content(&restarted), content(&store));
+    assert_eq!(content(&read(&write(&store)).expect("as written")), content(&store));
+}
