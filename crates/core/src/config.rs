@@ -513,8 +513,8 @@ impl Config {
     pub fn largest_message(&self) -> u64 {
         /// An upper bound for the overhead of an append with one entry, in bytes.
         const HEAD: u64 = 1 << 10;
-        let request = (self.0.max_request_bytes + Payload::MAX_OVERHEAD) as u64;
-        self.0.max_size_per_msg.max(request) + HEAD
+        let request = self.0.max_request_bytes.saturating_add(Payload::MAX_OVERHEAD) as u64;
+        self.0.max_size_per_msg.max(request).saturating_add(HEAD)
     }
 
     /// Checks that the largest request fits a log that takes `max_batch` bytes at once.

@@ -46,8 +46,8 @@ impl LogState {
     /// the new state ([`encoding`](super::encoding)).
     ///
     /// # Errors
-    /// [`LogError::Gap`] if the entries do not continue the log; [`LogError::Unavailable`] if the mark in `compact` is
-    /// beyond its end.
+    /// [`LogError::Gap`] if the entries do not continue the log, or an index is `u64::MAX`; [`LogError::Unavailable`]
+    /// if the mark in `compact` is beyond its end.
     pub fn after(&self, batch: &LogBatch<'_>) -> Result<Self, LogError> {
         let LogBatch { metadata, install, entries, hard_state, compact } = batch;
         let mut next = Self { first_index: self.first_index.max(1), ..self.clone() };
@@ -55,7 +55,8 @@ impl LogState {
             next.metadata = metadata.clone();
         }
         if let Some(mark) = install {
-            next.first_index = mark.index + 1;
+            let beyond = LogError::Gap { found: mark.index, expected: self.last_index + 1 };
+            next.first_index = mark.index.checked_add(1).ok_or(beyond)?;
             next.last_index = mark.index;
             next.snapshot = Some(mark.clone());
         }
@@ -64,7 +65,7 @@ impl LogState {
         let mut lowest = next.first_index;
         for entry in *entries {
             let expected = next.last_index + 1;
-            if !(lowest..=expected).contains(&entry.index) {
+            if !(lowest..=expected.min(u64::MAX - 1)).contains(&entry.index) {
                 return Err(LogError::Gap { found: entry.index, expected });
             }
             next.last_index = entry.index;

@@ -80,11 +80,14 @@ impl Log {
 
     fn check(&self, batch: &LogBatch<'_>) -> Result<(), LogError> {
         let (mut low, mut next) = match &batch.install {
+            Some(mark) if mark.index == u64::MAX => {
+                return Err(LogError::Gap { found: mark.index, expected: self.last() + 1 });
+            }
             Some(mark) => (mark.index + 1, mark.index + 1),
             None => (self.before + 1, self.last() + 1),
         };
         for entry in batch.entries {
-            if entry.index < low || entry.index > next {
+            if entry.index < low || entry.index > next.min(u64::MAX - 1) {
                 return Err(LogError::Gap { found: entry.index, expected: next });
             }
             low = entry.index + 1;

@@ -266,13 +266,14 @@ impl<T: Types> Log<T> {
         Ok(T::log_id(&entry))
     }
 
-    /// Refuses a hole before the position `first`. A new log may begin at any index, as openraft's suite requires.
+    /// Refuses a hole before the position `first`. A new log may begin at any position that an entry can have, as
+    /// openraft's suite requires.
     fn continue_at(&self, first: u64) -> Result<(), Error> {
         let next = self.positions().end;
         if first <= next {
             return Ok(());
         }
-        if self.wal.last_index() > 0 {
+        if self.wal.last_index() > 0 || first == u64::MAX {
             return Err(Error::Hole { index: first - 1, next: next - 1 });
         }
         let start = SnapshotMark::new(first - 1, TERM, (self.codec().encode_id)(&None)?);

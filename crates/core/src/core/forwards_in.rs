@@ -133,7 +133,7 @@ impl Core {
         if forward.id.origin != *from || self.cluster.member(*from).is_none() {
             return Err(ProposeError::NotMember);
         }
-        let max = self.max_request_bytes + Payload::MAX_OVERHEAD;
+        let max = self.max_request_bytes.saturating_add(Payload::MAX_OVERHEAD);
         if forward.data.len() > max {
             return Err(ProposeError::TooLarge { bytes: forward.data.len(), max });
         }

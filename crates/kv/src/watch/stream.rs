@@ -404,7 +404,7 @@ impl Stream {
             self.next_tick = None;
             return;
         }
-        let after = now + self.settings.progress_interval;
+        let after = now.saturating_add(self.settings.progress_interval);
         if now < *self.next_tick.get_or_insert(after) {
             return;
         }

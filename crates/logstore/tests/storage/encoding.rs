@@ -6,7 +6,7 @@ use oarlock_logstore::encoding::{
     DecodeError, decode_entry, decode_state, encode_entry, encode_state,
 };
 use oarlock_logstore::testing::{entries, entry, hard_state, mark};
-use oarlock_logstore::{LogBatch, LogError, LogState, convert};
+use oarlock_logstore::{LogBatch, LogError, LogState, LogStore, MemStore, convert};
 use raft::eraftpb::EntryType;
 
 const STATE_V1: &[u8] = b"S\x01\x0a\x02me\x10\x05\x18\x02\x20\x09\
@@ -89,4 +89,24 @@ fn a_batch_neither_reaches_outside_of_the_log_nor_lowers_its_mark() {
     assert_matches!(compact(10), Err(LogError::Unavailable { index: 10, last: 9 }));
     assert_eq!(compact(9).expect("the last entry").snapshot_index(), 9);
     assert_eq!(compact(4).expect("an older mark is ignored"), state);
+}
+
+#[test]
+fn no_mark_or_entry_has_the_highest_index() {
+    let highest = u64::MAX - 1;
+    let last_entry = [entry(highest, 1)];
+    let one_more = [entry(highest, 1), entry(u64::MAX, 1)];
+    for (installed, entries, fits) in [
+        (highest, &[][..], true),
+        (u64::MAX, &[], false),
+        (highest - 1, &last_entry, true),
+        (highest - 1, &one_more, false),
+    ] {
+        let batch = LogBatch { install: Some(mark(installed, 1)), ..LogBatch::of(entries) };
+        let results = [LogState::empty().after(&batch).map(drop), MemStore::new().append(&batch)];
+        for result in results {
+            let is_refused = matches!(result, Err(LogError::Gap { .. }));
+            assert_eq!((result.is_ok(), is_refused), (fits, !fits), "{batch:?}");
+        }
+    }
 }

@@ -232,9 +232,13 @@ fn requests_that_no_frame_can_carry_are_refused_at_the_start() {
     };
 
     let fitting = config().max_request_bytes(1000 << 10).max_size_per_msg(1000 << 10);
-    for config in
-        [fitting.clone().max_request_bytes(1 << 20), fitting.clone().max_size_per_msg(1 << 20)]
-    {
+    let unlimited = fitting.clone().max_uncommitted_bytes(u64::MAX).max_inflight_bytes(u64::MAX);
+    for config in [
+        fitting.clone().max_request_bytes(1 << 20),
+        fitting.clone().max_size_per_msg(1 << 20),
+        unlimited.clone().max_request_bytes(usize::MAX),
+        unlimited.max_size_per_msg(u64::MAX),
+    ] {
         let refused = start(config).expect_err("a frame holds a mebibyte");
         assert!(
             matches!(

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::Deliveries;
+use crate::LONGEST;
 
 /// The faults of a link. The default is none.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,12 +45,17 @@ impl Faults {
     }
 
     pub(super) fn draw_delay(&self, rng: &mut fastrand::Rng) -> Duration {
-        let span = self.delay.end().saturating_sub(*self.delay.start());
-        *self.delay.start() + span.mul_f64(rng.f64())
+        let shortest = LONGEST.min(*self.delay.start());
+        let span = self.longest_delay().saturating_sub(shortest);
+        shortest + span.mul_f64(rng.f64())
     }
 
     fn draw_reorder_delay(&self, rng: &mut fastrand::Rng) -> Duration {
-        (*self.delay.end() * 3).max(Duration::from_millis(10)).mul_f64(rng.f64())
+        (self.longest_delay() * 3).max(Duration::from_millis(10)).mul_f64(rng.f64())
+    }
+
+    fn longest_delay(&self) -> Duration {
+        LONGEST.min(*self.delay.end())
     }
 }
 
@@ -80,6 +86,16 @@ mod tests {
         let mut rng = fastrand::Rng::with_seed(1);
         for _ in 0..100 {
             assert_eq!(Faults::default().draw(&mut rng), [(Duration::ZERO, false)]);
+        }
+    }
+
+    #[test]
+    fn the_longest_delay_fits_into_an_instant() {
+        let faults =
+            Faults { delay: Duration::MAX..=Duration::MAX, reorder: 0.5, ..Faults::default() };
+        let mut rng = fastrand::Rng::with_seed(1);
+        for (delay, _) in (0..20).flat_map(|_| faults.draw(&mut rng)) {
+            assert!(std::time::Instant::now().checked_add(delay).is_some(), "{delay:?}");
         }
     }
 }

@@ -3,10 +3,8 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use crate::LONGEST;
 use crate::codec::FrameLimits;
-
-/// A longer time, such as `Duration::MAX`, counts as this year, since it may not fit into an `Instant`.
-pub(super) const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Limits and deadlines. The defaults suit a cluster in one region.
 #[derive(Clone, Debug)]

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::dial::{DialError, DialTimeouts, dial};
-use super::options::LONGEST;
 use super::options::TcpOptions;
 use super::secure;
 use super::shared::TransportState;
 use super::url::PeerUrl;
 use super::wire::TlsFailure;
+use crate::LONGEST;
 use crate::codec::{FrameError, FrameLimits, Greeting, Kind};
 use crate::log;
 use crate::{PeerError, QUERY_MEMBERS, QueryError};

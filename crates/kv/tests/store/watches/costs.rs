@@ -183,3 +183,16 @@ fn a_watch_of_untouched_keys_begins_at_a_compacted_deletion() {
         assert_eq!(script.run("put quiet 2; read"), "0 @3004 quiet=2 | 8 @3004 quiet=2");
     }
 }
+
+#[test]
+fn the_longest_interval_means_no_progress_notifications() {
+    let shared = Shared::new(Store::default(), 0);
+    let mut stream = shared.watch(Settings::default().progress_interval(Duration::MAX), || {});
+    let create = WatchCreateRequest { progress_notify: true, ..Default::default() };
+    stream.receive(&RequestUnion::CreateRequest(create).into());
+
+    let now = Duration::from_secs(1);
+    assert!(stream.next(now).is_some_and(|response| response.created));
+    assert_eq!(stream.next(now), None);
+    assert_eq!(stream.next(1_000_000_000 * now), None);
+}

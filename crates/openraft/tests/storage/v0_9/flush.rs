@@ -82,3 +82,17 @@ async fn an_entry_larger_than_a_segment_is_refused() -> TestResult {
     assert_eq!(log.get_log_state().await?.last_log_id, None);
     Ok(())
 }
+
+#[tokio::test]
+async fn an_index_beyond_the_highest_is_refused_and_leaves_a_new_log_usable() -> TestResult {
+    for index in [u64::MAX - 1, u64::MAX] {
+        let mut log = open(&SimDisk::new()).await?;
+        let mut beyond = entries(1, 0..1);
+        beyond[0].log_id = log_id(1, index);
+        log.blocking_append(beyond).await.expect_err("the log has no such position");
+
+        log.blocking_append(entries(1, 0..3)).await?;
+        assert_eq!(log.try_get_log_entries(..).await?, entries(1, 0..3));
+    }
+    Ok(())
+}
