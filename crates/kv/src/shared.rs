@@ -116,12 +116,15 @@ impl Shared {
         let generation = store.users.generation();
         let reply = apply(&mut store);
 
+        // The unlocks are fair, or the next command would overtake the readers that wait.
         if generation != store.users.generation() {
             self.0.users_generation.fetch_add(1, Ordering::SeqCst);
-            drop(store);
+            RwLockWriteGuard::unlock_fair(store);
             self.0.hub.wake_all();
         } else if revision != store.revision() || compacted != store.compacted() {
             self.notify(store);
+        } else {
+            RwLockWriteGuard::unlock_fair(store);
         }
         reply
     }
@@ -492,6 +495,8 @@ impl SharedImage {
 
 #[cfg(test)]
 mod tests {
+    use std::{thread, time::Duration};
+
     use super::*;
     use crate::pb::{Compaction, PutRequest};
 
@@ -499,6 +504,33 @@ mod tests {
         let key = format!("key {:03}", number % 500).into();
         let put = PutRequest { key, value: number.to_string().into(), ..Default::default() };
         shared.apply(&Op::Put(put), Answer::Unwanted).expect("a put");
+    }
+
+    /// Such a command is a transaction whose comparisons of large ranges fail, for example.
+    #[test]
+    fn a_run_of_slow_commands_that_change_nothing_lets_readers_in() {
+        let shared = Shared::new(Store::default(), 0);
+        let commands = AtomicU64::new(0);
+        let commands_until_read = |_| {
+            thread::sleep(Duration::from_millis(3)); // the run takes the lock again
+            let before = commands.load(Ordering::SeqCst);
+            shared.with(|_| commands.load(Ordering::SeqCst) - before)
+        };
+
+        let mut waits: [u64; 9] = thread::scope(|scope| {
+            let reader = scope.spawn(|| std::array::from_fn(commands_until_read));
+            while !reader.is_finished() {
+                shared.change(|_| {
+                    thread::sleep(Duration::from_millis(1));
+                    commands.fetch_add(1, Ordering::SeqCst);
+                });
+            }
+            reader.join().expect("no panic")
+        });
+
+        // The median, because a thread may lose its processor before it asks for the lock.
+        waits.sort_unstable();
+        assert!(waits[4] <= 20, "a read has waited for {waits:?} commands");
     }
 
     /// Members compare it, so it must not depend on the pieces of the image.
