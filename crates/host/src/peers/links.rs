@@ -11,7 +11,7 @@ use oarlock_raftnode::hosted::{QuestionLink, SharedBackoff};
 use oarlock_raftnode::transport::{
     Lane, PeerError, QueueUsage, Shed, SnapshotDone, SnapshotEnvelope, Transport,
 };
-use parking_lot::{Mutex, RecursiveRwLock};
+use parking_lot::{Mutex, RwLock};
 
 use super::backlog::Backlog;
 use super::bundles::{Bundles, Traffic};
@@ -32,8 +32,8 @@ pub(crate) struct Links {
     pub(crate) transport: Arc<dyn Transport>,
     pub(super) jobs: Arc<Jobs>,
     pub(crate) timing: Timing,
-    /// Readers do not queue behind a waiting writer, because they hold locks for which another reader may wait.
-    hosts: RecursiveRwLock<BTreeMap<u32, Arc<Link>>>,
+    /// Copied on write, so that no thread holds this lock while it takes another, or keeps a writer waiting.
+    hosts: RwLock<Arc<BTreeMap<u32, Arc<Link>>>>,
     /// The next link id: this host's start number in the upper 32 bits, and a counter in the lower 32.
     next_id: AtomicU64,
     /// The hosts whose link has come up or gone down, and whose groups have not been woken for that yet.
@@ -106,7 +106,7 @@ impl Links {
             transport,
             jobs,
             timing,
-            hosts: RecursiveRwLock::default(),
+            hosts: RwLock::default(),
             next_id: AtomicU64::new(start << 32),
             changed: Mutex::default(),
             version: AtomicU64::new(1),
@@ -139,7 +139,7 @@ impl Links {
         // The link has to exist before its first handshake.
         let mut hosts = self.hosts.write();
         let link = Arc::clone(
-            hosts
+            Arc::make_mut(&mut hosts)
                 .entry(host)
                 .or_insert_with(|| Link::new(host, self.next_id.fetch_add(1, Relaxed))),
         );
@@ -148,12 +148,12 @@ impl Links {
         self.touch();
 
         self.transport.add_peer(host.into(), &urls).inspect_err(|_| {
-            self.hosts.write().retain(|known, _| !is_new || *known != host);
+            Arc::make_mut(&mut self.hosts.write()).retain(|known, _| !is_new || *known != host);
         })
     }
 
     pub(crate) fn remove(&self, host: u32) {
-        self.hosts.write().remove(&host);
+        Arc::make_mut(&mut self.hosts.write()).remove(&host);
         self.transport.remove_peer(host.into());
         self.change(host);
     }
@@ -164,14 +164,17 @@ impl Links {
         self.get(host)?.catalog.lock().cluster_of(group, host, &*self.transport)
     }
 
+    fn hosts(&self) -> Arc<BTreeMap<u32, Arc<Link>>> {
+        Arc::clone(&self.hosts.read())
+    }
+
     pub(crate) fn ids(&self) -> Vec<u32> {
         self.hosts.read().keys().copied().collect()
     }
 
     /// The URL of each host.
     pub(crate) fn urls(&self) -> BTreeMap<u32, String> {
-        let hosts = self.hosts.read().clone();
-        hosts.into_iter().map(|(host, link)| (host, link.catalog.lock().urls.concat())).collect()
+        self.hosts().iter().map(|(host, link)| (*host, link.catalog.lock().urls.concat())).collect()
     }
 
     /// The largest message of a node that fits a frame.
@@ -195,18 +198,17 @@ impl Links {
     }
 
     pub(super) fn get(&self, host: u32) -> Option<Arc<Link>> {
-        self.read(host, Arc::clone)
+        self.hosts.read().get(&host).cloned()
     }
 
     /// Reads the link to a host, if there is one.
     pub(super) fn read<T>(&self, host: u32, read: impl FnOnce(&Arc<Link>) -> T) -> Option<T> {
-        self.hosts.read().get(&host).map(read)
+        self.get(host).as_ref().map(read)
     }
 
     /// The hosts that answer this one's heartbeats.
     pub(crate) fn linked(&self) -> Vec<u32> {
-        self.hosts
-            .read()
+        self.hosts()
             .iter()
             .filter(|(_, link)| link.heartbeats.is_up())
             .map(|(host, _)| *host)
@@ -222,8 +224,7 @@ impl Links {
     /// a transport does not announce that its queue has room again.
     pub(crate) fn heartbeat(&self, now: Instant, health: Health) {
         let mut heartbeats = Vec::new();
-        let hosts = self.hosts.read().clone(); // `poll` waits for notice delivery, which also locks `hosts`
-        for (host, link) in hosts {
+        for (&host, link) in self.hosts().iter() {
             if link.heartbeats.tick(now, self.timing, health) {
                 log::warn!(
                     "host {host} has not answered for an election timeout, or this host has stalled; the groups go on \
@@ -236,7 +237,7 @@ impl Links {
                 link.questions.note_heard(now);
             }
             link.budget.expire_turns(now, self.timing.election_timeout());
-            self.measure_backlog(host, &link, now);
+            self.measure_backlog(host, link, now);
             let heartbeat = link.heartbeats.poll(self.transport.max_frame() / 2);
             heartbeats.extend(heartbeat.map(|heartbeat| (host, heartbeat)));
         }
@@ -272,16 +273,14 @@ impl Links {
         message: &HostMessage,
         payloads: Vec<Bytes>,
     ) {
-        let hosts = self.hosts.read();
-        let Some(link) = hosts.get(&host) else { return };
+        let Some(link) = self.get(host) else { return };
         let mut bundles = link.lanes[lane as usize].lock();
         bundles.push((Traffic::Other, shed), message, payloads, self.transport.max_frame());
     }
 
     /// As [`push`](Self::push), for an append or an inline snapshot, which counts against the link's budget.
     pub(super) fn push_replication(&self, host: u32, message: &HostMessage, payloads: Vec<Bytes>) {
-        let hosts = self.hosts.read();
-        let Some(link) = hosts.get(&host) else { return };
+        let Some(link) = self.get(host) else { return };
         let mut bundles = link.lanes[Lane::Append as usize].lock();
         let class = (Traffic::Replication, Shed::Normal);
         link.budget.spend(bundles.push(class, message, payloads, self.transport.max_frame()));
@@ -296,7 +295,7 @@ impl Links {
     /// Sends the bundles for which the transport has room, and wakes the groups whose turn has come.
     fn flush(&self) {
         let mut woken = Vec::new();
-        for (host, link) in self.hosts.read().iter() {
+        for (host, link) in self.hosts().iter() {
             for lane in Lane::ALL {
                 self.flush_lane(*host, link, lane);
             }
@@ -378,5 +377,40 @@ impl Links {
         self.transport.stop();
         let hosts = std::mem::take(&mut *self.hosts.write());
         drop(hosts);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::thread;
+    use std::time::Duration;
+
+    use oarlock_raftnode::transport::{Identity, MemNetwork};
+
+    use super::*;
+
+    /// On a busy host, some worker may use a link at every moment.
+    #[test]
+    fn a_host_is_added_and_removed_while_a_link_is_in_use() {
+        let transport = Arc::new(MemNetwork::new(0).endpoint(Identity::new(1, 1)));
+        let timing = Timing { tick: Duration::from_millis(100), election_ticks: 10 };
+        let links = Links::new(transport, Arc::default(), timing, 1);
+        links.add(2, "http://b:1").expect("a URL");
+
+        let (done, wait) = mpsc::channel();
+        let change = || {
+            links.add(3, "http://c:1").expect("a URL");
+            links.remove(2);
+            _ = done.send(());
+        };
+        let changed = thread::scope(|scope| {
+            links.read(2, |_| {
+                scope.spawn(change);
+                wait.recv_timeout(Duration::from_secs(30))
+            })
+        });
+
+        assert_eq!((changed, links.ids()), (Some(Ok(())), vec![3]));
     }
 }
