@@ -7,13 +7,16 @@ use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use x509_cert::der::asn1::{
-    AnyRef, BmpString, Ia5StringRef, PrintableStringRef, TeletexStringRef, UintRef, Utf8StringRef,
+    AnyRef, BmpString, Ia5StringRef, OctetString, PrintableStringRef, TeletexStringRef, UintRef,
+    Utf8StringRef,
 };
+use x509_cert::der::oid::AssociatedOid;
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
 use x509_cert::der::oid::db::rfc5912::RSA_ENCRYPTION;
 use x509_cert::der::{Any, Decode, Encode};
-use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectAltName};
 
 use super::algorithms::SIGNATURES;
 use super::signed::elements;
@@ -144,6 +147,12 @@ fn host_in_words(host: String) -> String {
         }
         _ => host,
     }
+}
+
+/// The id by which a certificate or a revocation list names its issuer's key.
+pub(super) fn issuer_key_id(extensions: &[Extension]) -> Option<OctetString> {
+    let id = extensions.iter().find(|it| it.extn_id == AuthorityKeyIdentifier::OID)?;
+    AuthorityKeyIdentifier::from_der(id.extn_value.as_bytes()).ok()?.key_identifier
 }
 
 /// The text of an attribute, whose encoding its issuer has chosen.

@@ -3,12 +3,12 @@
 
 use rustls::pki_types::UnixTime;
 use webpki::{ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter};
-use x509_cert::der::asn1::ObjectIdentifier;
+use x509_cert::der::asn1::{ObjectIdentifier, OctetString};
 use x509_cert::der::oid::db::rfc5280::{
     ANY_EXTENDED_KEY_USAGE, ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH,
 };
 use x509_cert::der::{self, DateTime, Decode};
-use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage};
+use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage, SubjectKeyIdentifier};
 use x509_cert::{Certificate, Version};
 
 /// The side of a connection that shows a certificate.
@@ -74,6 +74,8 @@ pub(super) struct CaConstraints {
     is_authority: bool,
     pub(super) signs_certificates: bool,
     path_length: Option<u8>,
+    /// The id by which the certificates that it issues name its key. It is a hint, and proves nothing.
+    pub(super) key_id: Option<OctetString>,
 }
 
 impl CaConstraints {
@@ -84,6 +86,7 @@ impl CaConstraints {
             fields.get_extension::<BasicConstraints>()?.map(|(_, constraints)| constraints);
         let usages = fields.get_extension::<ExtendedKeyUsage>()?.map(|(_, usages)| usages.0);
         let key_usage = fields.get_extension::<KeyUsage>()?.map(|(_, usage)| usage);
+        let key_id = fields.get_extension::<SubjectKeyIdentifier>().unwrap_or_default();
 
         // Version 1 has no extensions, so such a root cannot say that it is a CA.
         let is_old_root = fields.version() == Version::V1 && fields.subject() == fields.issuer();
@@ -94,6 +97,7 @@ impl CaConstraints {
             is_authority: constraints.as_ref().map_or(is_old_root, |constraints| constraints.ca),
             signs_certificates: key_usage.is_none_or(|usage| usage.key_cert_sign()),
             path_length: constraints.and_then(|constraints| constraints.path_len_constraint),
+            key_id: key_id.map(|(_, id)| id.0),
         })
     }
 

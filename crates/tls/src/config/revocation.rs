@@ -7,17 +7,17 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::OnceLock;
 
+use parking_lot::Mutex;
 use rustls::pki_types::{SubjectPublicKeyInfoDer, TrustAnchor};
-use x509_cert::der::asn1::{Any, AnyRef, ObjectIdentifier};
+use x509_cert::der::asn1::{Any, AnyRef, ObjectIdentifier, OctetString};
 use x509_cert::der::oid::db::rfc5280 as oid;
 use x509_cert::der::{self, Decode, Tag, Tagged};
 use x509_cert::ext::Extensions;
 use x509_cert::name::Name;
 
 use super::TlsError;
-use super::certificate::text;
+use super::certificate::{issuer_key_id, text};
 use super::files::revocation_lists;
 use super::signed::{Signed, elements};
 
@@ -35,19 +35,27 @@ const HARMLESS: [ObjectIdentifier; 5] = [
     oid::ID_CE_ISSUING_DISTRIBUTION_POINT,
 ];
 
+/// The most results of verifications that are remembered. Each takes up to about 600 bytes, for an RSA key.
+const MAX_SIGNATURES: usize = 20_000;
+
 /// The lists of one file.
 #[derive(Debug, Default)]
-pub(super) struct Revocations(Vec<List>);
+pub(super) struct Revocations {
+    lists: Vec<List>,
+    /// Whether the list at a position has the signature of a key. A signature takes long to verify, and every
+    /// handshake of a client asks about the same lists: those of all CAs that have used its serial number.
+    signatures: Mutex<BTreeMap<(usize, Vec<u8>), bool>>,
+}
 
 #[derive(Debug)]
 struct List {
     der: Vec<u8>,
     issuer: CanonicalName,
+    /// The id that it gives for its issuer's key.
+    key_id: Option<OctetString>,
     serials: BTreeSet<Vec<u8>>,
-    /// The keys of the trusted CAs whose name the list has, in whole or in part.
-    namesakes: Vec<Key>,
-    /// The one of them that has signed the list. A signature takes long to verify, so it is looked for when needed.
-    signer: OnceLock<Option<Key>>,
+    /// The key of the trusted CA that has probably signed it. If so, no other key needs to be tried.
+    likely_signer: Option<Key>,
 }
 
 type Key = SubjectPublicKeyInfoDer<'static>;
@@ -68,16 +76,16 @@ enum ListError {
 
 impl Revocations {
     /// Reads the lists, and warns of each one that fits none of the `trusted` CAs.
-    pub(super) fn load(
+    pub(super) fn load<'a>(
         path: &Path,
         bytes: &[u8],
-        trusted: &[TrustAnchor<'_>],
+        trusted: impl Iterator<Item = (&'a TrustAnchor<'a>, Option<&'a OctetString>)>,
     ) -> Result<Self, TlsError> {
-        let mut keys = BTreeMap::<_, Vec<_>>::new();
-        for anchor in trusted {
+        let mut by_name = BTreeMap::<_, Vec<_>>::new();
+        for (anchor, key_id) in trusted {
             let Ok(subject) = AnyRef::new(Tag::Sequence, &anchor.subject) else { continue };
             let name = CanonicalName::new(subject).parts;
-            keys.entry(name).or_default().push(webpki::spki_for_anchor(anchor));
+            by_name.entry(name).or_default().push((webpki::spki_for_anchor(anchor), key_id));
         }
 
         let mut lists = Vec::new();
@@ -86,16 +94,17 @@ impl Revocations {
                 path: path.into(),
                 reason: error.to_string(),
             })?;
+
             let parts = &list.issuer.parts;
-            let fits = if let Some(keys) = keys.get(parts) {
-                list.namesakes.clone_from(keys);
-                true
+            let signer = if let Some(namesakes) = by_name.get(parts) {
+                let named = namesakes.iter().find(|(_, key_id)| *key_id == list.key_id.as_ref());
+                named.or(namesakes.first())
             } else {
-                let longer = keys.iter().filter(|(name, _)| name.is_superset(parts));
-                list.namesakes = longer.flat_map(|(_, keys)| keys.clone()).collect();
-                list.signer().is_some()
+                let longer = by_name.iter().filter(|(name, _)| name.is_superset(parts));
+                longer.flat_map(|(_, keys)| keys).find(|(key, _)| list.verifies_with(key))
             };
-            if !fits {
+            list.likely_signer = signer.map(|(key, _)| key.clone());
+            if signer.is_none() {
                 log::warn!(
                     target: LOG_TARGET,
                     "{}: the revocation list of {:?} fits no trusted CA, and counts only for a CA of this name or with \
@@ -106,7 +115,7 @@ impl Revocations {
             }
             lists.push(list);
         }
-        Ok(Self(lists))
+        Ok(Self { lists, signatures: Mutex::default() })
     }
 
     /// Whether any list has the certificate's serial number. If not, [`names`](Self::names) is false for every key.
@@ -115,12 +124,12 @@ impl Revocations {
         else {
             return true;
         };
-        self.0.iter().any(|list| list.serials.contains(magnitude(serial)))
+        self.lists.iter().any(|list| list.serials.contains(magnitude(serial)))
     }
 
     /// Whether a list of the certificate's issuer names it. `key` is the issuer's, if it is known.
     pub(super) fn names(&self, der: &[u8], key: Option<&SubjectPublicKeyInfoDer<'_>>) -> bool {
-        if self.0.is_empty() {
+        if self.lists.is_empty() {
             return false;
         }
         let Ok((serial, issuer)) = Signed::parse(der).and_then(|signed| signed.serial_and_issuer())
@@ -128,9 +137,37 @@ impl Revocations {
             return true; // it cannot be looked up
         };
 
-        let mut naming = self.0.iter().filter(|list| list.serials.contains(magnitude(serial)));
+        // A CA keeps its name when it gets a new key (RFC 5280, 5), and its key when a tool drops a part of its name.
         let name = LazyCell::new(|| CanonicalName::new(issuer));
-        naming.any(|list| list.is_of(&name, key))
+        let is_of_issuer = |at: usize| {
+            self.lists[at].issuer.parts == name.parts
+                || key.is_some_and(|key| self.is_signed_by(at, key))
+        };
+        let has_serial = |at: &usize| self.lists[*at].serials.contains(magnitude(serial));
+        (0..self.lists.len()).filter(has_serial).any(is_of_issuer)
+    }
+
+    /// Whether the list at the position `at` has the signature of `key`.
+    fn is_signed_by(&self, at: usize, key: &SubjectPublicKeyInfoDer<'_>) -> bool {
+        match &self.lists[at].likely_signer {
+            Some(signer) if self.verify_once(at, signer) => signer == key,
+            _ => self.verify_once(at, key),
+        }
+    }
+
+    fn verify_once(&self, at: usize, key: &SubjectPublicKeyInfoDer<'_>) -> bool {
+        let pair = (at, key.to_vec());
+        if let Some(is_signed) = self.signatures.lock().get(&pair) {
+            return *is_signed;
+        }
+        let is_signed = self.lists[at].verifies_with(key);
+
+        let mut signatures = self.signatures.lock();
+        if signatures.len() >= MAX_SIGNATURES {
+            signatures.clear();
+        }
+        signatures.insert(pair, is_signed);
+        is_signed
     }
 }
 
@@ -149,10 +186,14 @@ impl List {
         time_tag.assert_eq(Tag::GeneralizedTime).or(time_tag.assert_eq(Tag::UtcTime))?;
 
         let mut serials = BTreeSet::new();
+        let mut key_id = None;
         for field in rest {
             match field.tag() {
                 Tag::UtcTime | Tag::GeneralizedTime => {} // a list also counts after it has expired
-                Tag::ContextSpecific { .. } => check_extensions(AnyRef::from_der(field.value())?)?,
+                Tag::ContextSpecific { .. } => {
+                    let extensions = read_extensions(AnyRef::from_der(field.value())?)?;
+                    key_id = issuer_key_id(&extensions);
+                }
                 _ => {
                     for entry in elements(*field)? {
                         serials.insert(entry_serial(entry)?.to_vec());
@@ -164,27 +205,10 @@ impl List {
         Ok(Self {
             der: der.to_vec(),
             issuer: CanonicalName::new(*issuer),
+            key_id,
             serials,
-            namesakes: Vec::new(),
-            signer: OnceLock::new(),
+            likely_signer: None,
         })
-    }
-
-    /// A CA keeps its name when it gets a new key (RFC 5280, 5), and its key when a tool drops a part of its name.
-    fn is_of(&self, issuer: &CanonicalName, key: Option<&SubjectPublicKeyInfoDer<'_>>) -> bool {
-        self.issuer.parts == issuer.parts || key.is_some_and(|key| self.is_signed_by(key))
-    }
-
-    fn is_signed_by(&self, key: &SubjectPublicKeyInfoDer<'_>) -> bool {
-        match self.signer() {
-            Some(signer) => signer == key,
-            None => self.verifies_with(key),
-        }
-    }
-
-    fn signer(&self) -> Option<&Key> {
-        let find = || self.namesakes.iter().find(|key| self.verifies_with(key)).cloned();
-        self.signer.get_or_init(find).as_ref()
     }
 
     fn verifies_with(&self, key: &SubjectPublicKeyInfoDer<'_>) -> bool {
@@ -197,19 +221,23 @@ fn entry_serial(entry: AnyRef<'_>) -> Result<&[u8], ListError> {
         return Err(ListError::Damaged(Tag::Sequence.length_error().into()));
     };
     serial.tag().assert_eq(Tag::Integer)?;
-    extensions.iter().copied().try_for_each(check_extensions)?;
+    for extensions in extensions {
+        read_extensions(*extensions)?;
+    }
     Ok(magnitude(*serial))
 }
 
-fn check_extensions(extensions: AnyRef<'_>) -> Result<(), ListError> {
-    for extension in extensions.decode_as::<Extensions>()? {
+/// Decodes extensions, and refuses those that are not supported.
+fn read_extensions(der: AnyRef<'_>) -> Result<Extensions, ListError> {
+    let extensions = der.decode_as::<Extensions>()?;
+    for extension in &extensions {
         let id = extension.extn_id;
         let is_unknown_and_critical = extension.critical && !HARMLESS.contains(&id);
         if UNSUPPORTED.contains(&id) || is_unknown_and_critical {
             return Err(ListError::Extension(id));
         }
     }
-    Ok(())
+    Ok(extensions)
 }
 
 /// A serial number without leading zeros, on which tools disagree.

@@ -12,8 +12,10 @@ use std::path::Path;
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, TrustAnchor, UnixTime};
 use rustls::{DistinguishedName, Error};
 use webpki::{EndEntityCert, VerifiedPath};
+use x509_cert::der::asn1::OctetString;
 
 use super::algorithms::{KEYS, SIGNATURES};
+use super::certificate::issuer_key_id;
 use super::constraints::{CaConstraints, ConstraintViolation, Purpose};
 use super::files::certificates;
 use super::revocation::Revocations;
@@ -85,7 +87,8 @@ impl TrustStore {
         let mut store =
             Self { anchors, entries, revocations: Revocations::default(), ignores_limits };
         if let Some((path, bytes)) = revoked {
-            store.revocations = Revocations::load(path, bytes, &store.anchors)?;
+            let key_ids = store.entries.iter().map(Entry::key_id);
+            store.revocations = Revocations::load(path, bytes, store.anchors.iter().zip(key_ids))?;
             store.mark_revoked();
         }
 
@@ -137,10 +140,24 @@ impl TrustStore {
             return vec![at]; // many pinned certificates may have one name
         }
 
-        (0..self.anchors.len())
-            .filter(|at| *self.anchors[*at].subject == *issuer.value())
-            .filter(|at| !signed.is_supported() || signed.is_signed_by(&self.entries[*at].key))
-            .collect()
+        let has_name = |at: &usize| *self.anchors[*at].subject == *issuer.value();
+        let mut issuers = Vec::from_iter((0..self.anchors.len()).filter(has_name));
+        if signed.is_supported() {
+            let likely = self.named_by(&entry.certificate).into_iter().filter(has_name);
+            let mut keys = likely.chain(issuers.clone()).map(|at| &self.entries[at].key);
+            let signer = keys.find(|key| signed.is_signed_by(key));
+            issuers.retain(|at| Some(&self.entries[*at].key) == signer);
+        }
+        issuers
+    }
+
+    /// The positions of the trusted certificates whose key id a certificate gives as its issuer's. They are tried
+    /// first, because each of the CAs that share a name costs a signature.
+    fn named_by(&self, certificate: &Certificate) -> Vec<usize> {
+        let id =
+            certificate.parse().and_then(|it| issuer_key_id(it.tbs_certificate().extensions()?));
+        let Some(id) = id else { return Vec::new() };
+        (0..self.entries.len()).filter(|at| self.entries[*at].key_id() == Some(&id)).collect()
     }
 
     /// The lives of the trusted certificates, which are in the file `path`. `own` are this side's certificates.
@@ -229,15 +246,27 @@ impl TrustStore {
                 webpki::Error::UnknownIssuer
             })
         };
-        let verified = leaf.verify_for_usage(
-            &SIGNATURES,
-            &self.anchors,
-            intermediates,
-            now,
-            purpose,
-            None,
-            Some(&check),
-        );
+        let verify_with = |anchors| {
+            leaf.verify_for_usage(
+                &SIGNATURES,
+                anchors,
+                intermediates,
+                now,
+                purpose,
+                None,
+                Some(&check),
+            )
+        };
+
+        // webpki tries the CAs of one name in their order, and gives up after 100 signatures.
+        let chain = std::iter::once(der).chain(intermediates).take(1 + MAX_CAS_ABOVE);
+        let mut named = chain.map(|der| self.named_by(&Certificate::new(der)));
+        let likely = named.find(|positions| !positions.is_empty());
+        if likely.into_iter().flatten().any(|at| verify_with(&self.anchors[at..=at]).is_ok()) {
+            return Ok(());
+        }
+
+        let verified = verify_with(&self.anchors);
         match (verified, refusal.take()) {
             (Ok(_), _) => Ok(()),
             (Err(_), Some(fault)) => Err(fault.into_error()),
@@ -316,6 +345,10 @@ impl Entry {
     ) -> Result<(), ConstraintViolation> {
         let limits = self.limits.as_ref().ok_or(ConstraintViolation::Unreadable)?;
         limits.check_issuer(below).and(limits.check_use(purpose, now))
+    }
+
+    fn key_id(&self) -> Option<&OctetString> {
+        self.limits.as_ref()?.key_id.as_ref()
     }
 
     /// Whether it is no CA, and so is trusted only as itself.

@@ -130,6 +130,43 @@ fn more_cas_can_be_trusted_than_a_handshake_can_name() {
     assert!(setup.verdict(&judge, &[&leaf("client", Some(&foreign), plain)]).is_err());
 }
 
+/// webpki gives up after 100 signatures.
+#[test]
+fn any_number_of_trusted_cas_can_have_the_same_name() {
+    let setup = Setup::new();
+    let names_its_key: Change = |it| it.use_authority_key_identifier_extension = true;
+    let cas = Vec::from_iter((0..150).map(|_| ca("etcd-ca", None, plain)));
+    let last = cas.last();
+    let [client, revoked] = [(); 2].map(|()| leaf("client", last, names_its_key));
+    let middle = ca("middle", last, names_its_key);
+    let below = leaf("client", Some(&middle), names_its_key);
+
+    let list = cas[149].list(&[&revoked], plain);
+    let judge = setup.trusting(&Vec::from_iter(&cas)).revoked(setup.file(&list));
+    assert_eq!(setup.verdict(&judge, &[&client]), Ok(()));
+    assert_eq!(setup.verdict(&judge, &[&below, &middle]), Ok(()));
+    assert_eq!(setup.verdict(&judge, &[&revoked]), REVOKED);
+}
+
+#[test]
+fn a_key_id_neither_proves_nor_denies_an_issuer() {
+    let setup = Setup::new();
+    let names_its_key: Change = |it| it.use_authority_key_identifier_extension = true;
+    let same_id: Change = |it| it.key_identifier_method = KeyIdMethod::PreSpecified(vec![1]);
+    let [first, second, foreign] = [(); 3].map(|()| ca("root", None, same_id));
+    let mut renumbered = ca("root", None, plain);
+    same_id(&mut renumbered.params);
+    let revoked = leaf("client", Some(&second), names_its_key);
+
+    let list =
+        second.list(&[&revoked], |it| it.distinguished_name.push(DnType::CommonName, "other"));
+    let judge = setup.trusting(&[&first, &second, &renumbered]).revoked(setup.file(&list));
+    let issued_by = |issuer| setup.verdict(&judge, &[&leaf("client", Some(issuer), names_its_key)]);
+    assert_eq!([&first, &second, &renumbered].map(issued_by), [Ok(()); 3]);
+    assert!(issued_by(&foreign).is_err());
+    assert_eq!(setup.verdict(&judge, &[&revoked]), REVOKED);
+}
+
 #[test]
 fn a_trusted_certificate_issues_only_within_its_limits() {
     let setup = Setup::new();
