@@ -16,7 +16,7 @@ pub struct Identity {
     /// The number of this run of the member. Opaque to the transport; [`Handler::admit`](crate::Handler::admit) can
     /// check it.
     pub incarnation: u64,
-    /// The URLs for peers, at most 16, so that a member that does not know this one yet can answer.
+    /// The URLs for peers, so that a member that does not know this one yet can answer. TCP tells it the first 16.
     pub urls: Vec<String>,
     is_tentative: bool,
 }

@@ -340,8 +340,8 @@ async fn members_are_listed_added_promoted_updated_and_removed() {
     let add =
         |url: &str, is_learner| MemberAddRequest { peer_ur_ls: vec![url.to_owned()], is_learner };
 
-    for nobody_can_dial in ["h2:1", "https://h2:1"] {
-        let bad = cluster.member_add(add(nobody_can_dial, true)).await;
+    for url in ["h2:1", "https://h2:1", &format!("http://h2:{:01000}", 1)] {
+        let bad = cluster.member_add(add(url, true)).await;
         assert_status(bad, Code::InvalidArgument, "etcdserver: given member URLs are invalid");
     }
     let peer_ur_ls = Vec::from_iter((1..=101).map(|port| format!("http://h2:{port}")));

@@ -329,6 +329,8 @@ impl Rules for pb::MemberUpdateRequest {
 
 /// The most peer URLs of one member. Users bring one for each network.
 const MAX_PEER_URLS: usize = 100;
+/// The most bytes of a peer URL. A host has at most 255, but a port may begin with any number of zeros.
+const MAX_PEER_URL_LEN: usize = 512;
 
 /// Makes etcd's check of URLs given at run time, and checks that this member can dial them.
 fn check_urls(urls: &[String], has_tls: bool) -> Result<(), Error> {
@@ -336,7 +338,8 @@ fn check_urls(urls: &[String], has_tls: bool) -> Result<(), Error> {
         return Err(Error::TooManyUrls { max: MAX_PEER_URLS });
     }
 
-    let are_valid = urls.iter().all(|url| check_peer_url(url).is_ok());
+    let are_valid =
+        urls.iter().all(|url| url.len() <= MAX_PEER_URL_LEN && check_peer_url(url).is_ok());
     let lacks_tls = !has_tls && urls.iter().any(|url| url.starts_with("https://"));
     let is_dialable = check_peer_urls(0, urls).is_ok() && !lacks_tls;
     if are_valid && is_dialable { Ok(()) } else { Err(Error::BadUrls) }

@@ -83,7 +83,7 @@ pub enum TcpError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// The identity of this member is invalid: it has id 0, or more than 16 URLs.
+    /// The identity of this member is invalid: it has id 0.
     #[error("unusable identity: {reason}")]
     Identity {
         /// The rule that the identity breaks.
@@ -240,9 +240,6 @@ impl TcpTransport {
         secure::check(&options, &listeners, &identity.urls)?;
         if identity.id == 0 {
             return Err(TcpError::Identity { reason: "a member id is never 0" });
-        }
-        if identity.urls.len() > 16 {
-            return Err(TcpError::Identity { reason: "more than 16 peer urls" });
         }
 
         let failed = |error| listen_error("a given listener", error);

@@ -552,6 +552,25 @@ fn a_transport_that_was_not_started_still_stops() {
 }
 
 #[test]
+fn a_member_with_many_urls_tells_its_peers_the_first_sixteen() {
+    let urls = Vec::from_iter((1..=100).map(|port| format!("http://me:{port}")));
+    let one = TcpTransport::bind(Identity::new(1, CLUSTER).urls(&urls), "127.0.0.1:0", options());
+    let one = one.expect("a free port");
+    one.start(Recorder::new()).expect("started");
+
+    let (two, handler) = member(2, options());
+    let expected = urls[..16].to_vec();
+    *handler.admit.lock() =
+        Box::new(
+            move |peer| {
+                if peer.urls == expected { Ok(()) } else { Err(Refusal::rejected("other urls")) }
+            },
+        );
+    introduce(&one, 2, &two);
+    connected(&one, 2);
+}
+
+#[test]
 fn peers_need_ids_and_urls() {
     let (one, _) = member(1, options());
     let good = [NOWHERE.to_owned()];
