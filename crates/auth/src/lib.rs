@@ -18,6 +18,6 @@ mod users;
 pub use users::{ROOT, User, Users};
 
 mod merged;
-mod ranges;
 mod record;
 mod table;
+mod tree;

@@ -1,4 +1,4 @@
-//! The roles of a user that has many, merged so that a check need not search each one.
+//! The roles of a user, merged so that a check need not search each one, or go back and forth between them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -6,28 +6,27 @@ use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-use crate::ranges::Layer;
+use crate::Role;
 
-/// This many roles are searched one by one. As many of a user's largest layers stay out of a union, or each user of a
+/// This many roles are searched one by one. As many of a user's largest roles stay out of a union, or each user of a
 /// large role would hold a copy of it.
 pub(crate) const FEW_ROLES: usize = 8;
 
+/// A check that has gone from one role to another this often may merge all roles, however few or large they are.
+pub(crate) const FEW_STEPS: usize = 8;
+
 /// The merged roles by user. It is a cache, which copies of one state share, and which any change replaces.
 #[derive(Clone, Default)]
-pub(crate) struct MergedRoles(Arc<RwLock<BTreeMap<Arc<str>, Arc<UserLayers>>>>);
+pub(crate) struct MergedRoles(Arc<RwLock<BTreeMap<Arc<str>, Arc<UserRoles>>>>);
 
 impl MergedRoles {
-    /// The layers of `user`. `layers` lists them if they are not known.
-    pub(crate) fn of_user(
-        &self,
-        user: &str,
-        layers: impl FnOnce() -> Vec<Arc<Layer>>,
-    ) -> Arc<UserLayers> {
+    /// The roles of `user`. `roles` lists them if they are not known.
+    pub(crate) fn of_user(&self, user: &str, roles: impl FnOnce() -> Vec<Role>) -> Arc<UserRoles> {
         if let Some(known) = self.0.read().unwrap_or_else(PoisonError::into_inner).get(user) {
             return Arc::clone(known);
         }
 
-        let made = Arc::new(UserLayers::new(layers()));
+        let made = Arc::new(UserRoles::new(roles()));
         let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(all.entry(user.into()).or_insert(made))
     }
@@ -48,36 +47,63 @@ impl fmt::Debug for MergedRoles {
     }
 }
 
-/// The layers of all roles of one user.
-///
-/// They are merged once searching them has taken about as long as that does. So changes that alternate with checks
-/// never cost much more than the searches would.
-pub(crate) struct UserLayers {
+/// All roles of one user.
+pub(crate) struct UserRoles {
     /// The largest first.
-    separate: Vec<Arc<Layer>>,
-    /// The searches after which the layers are merged.
-    price: usize,
-    searches: AtomicUsize,
-    merged: OnceLock<Vec<Arc<Layer>>>,
+    separate: Vec<Role>,
+    of_small: Union,
+    of_all: Union,
 }
 
-impl UserLayers {
-    fn new(mut separate: Vec<Arc<Layer>>) -> Self {
-        separate.sort_unstable_by_key(|layer| Reverse(layer.size()));
-        let price = separate.iter().skip(FEW_ROLES).map(|layer| layer.size()).sum();
-        Self { separate, price, searches: AtomicUsize::new(0), merged: OnceLock::new() }
+impl UserRoles {
+    fn new(mut separate: Vec<Role>) -> Self {
+        separate.sort_unstable_by_key(|role| Reverse(role.permission_count()));
+        Self {
+            of_small: Union::new(&separate, FEW_ROLES),
+            of_all: Union::new(&separate, 0),
+            separate,
+        }
     }
 
-    /// The layers, for one search of each.
-    pub(crate) fn to_search(&self) -> &[Arc<Layer>] {
-        let is_early = || self.searches.fetch_add(self.separate.len(), Relaxed) < self.price;
-        if self.merged.get().is_none() && is_early() {
-            return &self.separate;
+    /// The roles to search in a check that has taken `steps` steps so far.
+    pub(crate) fn to_search(&self, steps: usize) -> &[Role] {
+        let separate = &self.separate[..];
+        let roles = self.of_small.get_or_pay(separate, separate.len()).unwrap_or(separate);
+        if steps < FEW_STEPS {
+            return roles;
+        }
+        self.of_all.get_or_pay(separate, roles.len()).unwrap_or(roles)
+    }
+}
+
+/// The largest roles of a user, and one that allows what all the others do.
+///
+/// It is made once searching has taken about as long as that does. So changes that alternate with checks never cost
+/// much more than the searches would.
+struct Union {
+    /// The number of roles that stay separate.
+    largest: usize,
+    /// The searches after which it is made.
+    price: usize,
+    searches: AtomicUsize,
+    roles: OnceLock<Vec<Role>>,
+}
+
+impl Union {
+    fn new(roles: &[Role], largest: usize) -> Self {
+        let price = roles.iter().skip(largest).map(Role::permission_count).sum();
+        Self { largest, price, searches: AtomicUsize::new(0), roles: OnceLock::new() }
+    }
+
+    /// The union of `separate`, if its price is paid. Otherwise counts the `searches` that the caller makes instead.
+    fn get_or_pay(&self, separate: &[Role], searches: usize) -> Option<&[Role]> {
+        if self.roles.get().is_none() && self.searches.fetch_add(searches, Relaxed) < self.price {
+            return None;
         }
 
-        self.merged.get_or_init(|| {
-            let (largest, rest) = self.separate.split_at(FEW_ROLES.min(self.separate.len()));
-            [largest, &[Arc::new(Layer::union(rest))]].concat()
-        })
+        Some(self.roles.get_or_init(|| {
+            let (largest, rest) = separate.split_at(self.largest.min(separate.len()));
+            [largest, &[Role::new(rest.iter().flat_map(Role::permissions).collect())]].concat()
+        }))
     }
 }

@@ -1,13 +1,11 @@
 //! Permissions on ranges of keys, and the roles that hold them.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use rpds::RedBlackTreeMapSync;
 
-use crate::ranges::{Layer, Layers, OPEN_END};
 use crate::table::item_bytes;
+use crate::tree::{End, OPEN_END, Tree};
 
 /// What a permission allows, or a request needs. The numbers are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,20 +54,14 @@ impl Permission {
         let has_keys = self.range_end.is_empty() || self.range_end == OPEN_END;
         !self.key.is_empty() && (has_keys || self.key < self.range_end)
     }
-
-    fn range(&self) -> (Bytes, Bytes) {
-        (self.key.clone(), self.range_end.clone())
-    }
 }
 
 /// A set of permissions.
 #[derive(Clone, Default)]
 pub struct Role {
-    /// By key and end.
-    permissions: RedBlackTreeMapSync<(Bytes, Bytes), Access>,
+    permissions: Tree,
+    len: usize,
     bytes: u64,
-    /// The keys that the permissions allow. They are indexed at the first check, so that a replay of changes does not.
-    layers: OnceLock<Layers>,
 }
 
 impl Role {
@@ -90,58 +82,50 @@ impl Role {
 
     /// The permissions, ascending by key and end.
     pub fn permissions(&self) -> impl Iterator<Item = Permission> {
-        self.permissions.iter().map(|((key, range_end), access)| Permission {
-            access: *access,
-            key: key.clone(),
-            range_end: range_end.clone(),
-        })
+        self.permissions.iter().cloned()
     }
 
     /// The access that was granted to exactly the range of `permission`.
     pub(crate) fn access_to(&self, permission: &Permission) -> Option<Access> {
-        self.permissions.get(&permission.range()).copied()
+        self.permissions.get((&permission.key, &permission.range_end))
+    }
+
+    /// See [`Tree::reach`].
+    pub(crate) fn reach<'a>(&'a self, access: Access, key: &'a [u8]) -> End<'a> {
+        self.permissions.reach(access, key)
     }
 
     /// Adds `permission`, in place of one with the same range.
     pub(crate) fn grant(&mut self, permission: &Permission) {
-        let former = self.access_to(permission);
-        self.permissions.insert_mut(permission.range(), permission.access);
-        if former.is_none() {
+        let is_new = self.permissions.insert(permission.clone());
+        if is_new {
+            self.len += 1;
             self.bytes += item_bytes(permission.key.len() + permission.range_end.len());
-        }
-
-        let takes_nothing = permission.access == Access::ReadWrite
-            || former.is_none_or(|former| former == permission.access);
-        match self.layers.get_mut() {
-            Some(layers) if takes_nothing => {
-                layers.push(Layer::of([(&permission.range(), &permission.access)]));
-            }
-            _ => self.layers = OnceLock::new(),
         }
     }
 
     /// Removes the permission with this range. Returns whether there was one.
     pub(crate) fn revoke(&mut self, key: &Bytes, range_end: &Bytes) -> bool {
-        let was_granted = self.permissions.remove_mut(&(key.clone(), range_end.clone()));
+        let was_granted = self.permissions.remove((key, range_end));
         if was_granted {
+            self.len -= 1;
             self.bytes -= item_bytes(key.len() + range_end.len());
-            self.layers = OnceLock::new();
         }
         was_granted
+    }
+
+    pub(crate) const fn permission_count(&self) -> usize {
+        self.len
     }
 
     pub(crate) const fn permission_bytes(&self) -> u64 {
         self.bytes
     }
-
-    pub(crate) fn layers(&self) -> &[Arc<Layer>] {
-        self.layers.get_or_init(|| Layers::new(Layer::of(&self.permissions))).as_slice()
-    }
 }
 
 impl PartialEq for Role {
     fn eq(&self, other: &Self) -> bool {
-        self.permissions == other.permissions
+        self.permissions.iter().eq(other.permissions.iter())
     }
 }
 

@@ -1,9 +1,10 @@
 //! Who a caller is, and what it may do.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
-use crate::merged::FEW_ROLES;
-use crate::ranges::{End, Layer, Ranges, end_of};
+use crate::merged::{FEW_ROLES, FEW_STEPS};
+use crate::tree::{End, end_of};
 use crate::{Access, AuthError, ROOT, Role, User, Users};
 
 /// The caller of a request, after its credentials were verified.
@@ -131,47 +132,37 @@ impl Rights<'_> {
     /// # Errors
     /// [`AuthError::PermissionDenied`].
     pub fn check(&self, access: Access, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
-        let Some((name, user)) = self.user else { return Ok(()) };
-        let layers =
-            || user.roles().filter_map(|role| self.users.role(role)).flat_map(Role::layers);
-
-        let is_allowed = if user.role_count() <= FEW_ROLES {
-            allows(layers, access, key, range_end)
-        } else {
-            let merged = self.users.merged.of_user(name, || layers().cloned().collect());
-            allows(|| merged.to_search().iter(), access, key, range_end)
+        let covers = |access| self.covers(access, key, end_of(range_end));
+        let is_allowed = match access {
+            Access::ReadWrite => covers(Access::Read) && covers(Access::Write),
+            Access::Read | Access::Write => covers(access),
         };
         if is_allowed { Ok(()) } else { Err(AuthError::PermissionDenied) }
     }
-}
 
-fn allows<'a, Layers: Iterator<Item = &'a Arc<Layer>>>(
-    layers: impl Fn() -> Layers,
-    access: Access,
-    key: &'a [u8],
-    range_end: &[u8],
-) -> bool {
-    let end = end_of(range_end);
-    let may_read = || covers(|| layers().map(|layer| &layer.readable), key, end);
-    let may_write = || covers(|| layers().map(|layer| &layer.writable), key, end);
-    match access {
-        Access::Read => may_read(),
-        Access::Write => may_write(),
-        Access::ReadWrite => may_read() && may_write(),
-    }
-}
+    /// Walks from `key` to the furthest end that any role reaches from there, and on from that end.
+    fn covers(&self, access: Access, key: &[u8], end: Option<End<'_>>) -> bool {
+        let Some((name, user)) = self.user else { return true };
+        let roles = || user.roles().filter_map(|role| self.users.role(role));
+        let merged =
+            LazyCell::new(|| self.users.merged.of_user(name, || roles().cloned().collect()));
 
-/// Walks from `key` to the furthest end that any of the `ranges` reaches from there, and on from that end.
-fn covers<'a, All: Iterator<Item = &'a Ranges>>(
-    ranges: impl Fn() -> All,
-    mut key: &'a [u8],
-    end: Option<End<&[u8]>>,
-) -> bool {
-    loop {
-        match ranges().filter_map(|ranges| ranges.end_after(key)).max() {
-            None => return false,
-            Some(End::Before(reached)) if end > Some(End::Before(reached)) => key = reached,
-            Some(_) => return true,
+        let mut key = key;
+        let mut steps = 0;
+        loop {
+            let reach = |role| Role::reach(role, access, key);
+            let furthest = if user.role_count() <= FEW_ROLES && steps < FEW_STEPS {
+                roles().map(reach).max()
+            } else {
+                merged.to_search(steps).iter().map(reach).max()
+            };
+
+            match furthest.filter(|reached| *reached > End::Before(key)) {
+                None => return false,
+                Some(End::Before(reached)) if end > Some(End::Before(reached)) => key = reached,
+                Some(_) => return true,
+            }
+            steps += 1;
         }
     }
 }

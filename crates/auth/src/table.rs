@@ -111,6 +111,12 @@ impl<T: Row> Table<T> {
         self.sorted().map(|(name, slot)| (name.as_str(), &slot.value))
     }
 
+    /// The names of the values that `is_wanted`, in no order.
+    pub(crate) fn names_where(&self, is_wanted: impl Fn(&T) -> bool) -> Vec<String> {
+        let wanted = self.rows.iter().filter(|(_, slot)| is_wanted(&slot.value));
+        wanted.map(|(name, _)| name.clone()).collect()
+    }
+
     /// The records, ascending by name.
     pub(crate) fn records(&self) -> Vec<Bytes> {
         self.sorted().map(|(name, slot)| slot.encoded(name).0.clone()).collect()

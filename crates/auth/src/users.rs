@@ -13,6 +13,9 @@ pub const ROOT: &str = "root";
 /// The highest revision that is read. Twice as much still fits a generation, and no revision is that of certificates.
 pub(crate) const MAX_REVISION: u64 = u64::MAX / 4;
 
+/// The length of every hash of bcrypt.
+const HASH_LEN: usize = 60;
+
 /// A user's password and roles.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
@@ -171,12 +174,16 @@ impl Users {
     }
 
     /// The most that `change` adds to [`bytes`](Self::bytes). It is 0 for a change that can take rights away: a new
-    /// password, and a grant that replaces a permission. So a limit never stands in the way of those.
+    /// password, unless its hash is too long for bcrypt's, and a grant that replaces a permission. So a limit never
+    /// stands in the way of those.
     #[must_use]
     pub fn added_bytes(&self, change: &Change) -> u64 {
         match change {
             Change::AddUser { user, password } => {
                 item_bytes(user.len() + password.as_ref().map_or(0, |hash| hash.expose().len()))
+            }
+            Change::ChangePassword { password, .. } => {
+                password.expose().len().saturating_sub(HASH_LEN) as u64
             }
             Change::AddRole { role } | Change::GrantRole { role, .. } => item_bytes(role.len()),
             Change::GrantPermission { role, permission } => {
@@ -185,6 +192,24 @@ impl Users {
                 if replaced.is_some() { 0 } else { item_bytes(len) }
             }
             _ => 0,
+        }
+    }
+
+    /// Whether `change` may take the access to a key from some user. If not, what was allowed before it still is,
+    /// for valid credentials.
+    #[must_use]
+    pub fn may_restrict(&self, change: &Change) -> bool {
+        match change {
+            Change::Login { .. }
+            | Change::AddUser { .. }
+            | Change::ChangePassword { .. }
+            | Change::AddRole { .. }
+            | Change::GrantRole { .. } => false,
+            Change::GrantPermission { role, permission } => {
+                let replaced = self.role(role).and_then(|role| role.access_to(permission));
+                replaced.is_some_and(|access| access != permission.access)
+            }
+            _ => true,
         }
     }
 
@@ -344,8 +369,8 @@ impl Users {
     fn delete_role(&mut self, role: &str) -> Result<(), AuthError> {
         self.role(role).ok_or(AuthError::RoleNotFound)?;
         self.roles.set(role, None);
-        for (name, _) in self.clone().users().filter(|(_, user)| user.has_role(role)) {
-            self.revoke_role(name, role)?;
+        for name in self.users.names_where(|user| user.has_role(role)) {
+            self.revoke_role(&name, role)?;
         }
         Ok(())
     }

@@ -1,9 +1,11 @@
-//! Users with many roles, and roles with many permissions, whose indexes are built in steps.
+//! Users with many roles, and roles with many permissions.
+
+use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use oarlock_auth::{Access, Identity, Users};
 
-use crate::script::change;
+use crate::script::{ENABLED, change, run, users};
 
 const ROLES: usize = 30;
 const KEYS: usize = 60;
@@ -43,7 +45,8 @@ fn checks_between_changes_see_exactly_the_present_permissions() {
         for _ in 0..200 {
             let role = rng.usize(..roles);
             let from = rng.usize(..KEYS);
-            let range = format!("{from:02} {:02}", from + rng.usize(1..3));
+            let len = if rng.u8(..8) == 0 { 12 } else { rng.usize(1..3) };
+            let range = format!("{from:02} {:02}", from + len);
             let line = match rng.u8(..20) {
                 0 => format!("revoke ann r{role}"),
                 1..3 => format!("grant ann r{role}"),
@@ -53,11 +56,12 @@ fn checks_between_changes_see_exactly_the_present_permissions() {
             let before = users.clone();
             apply(&mut users, &line);
 
-            // The copy shares indexes with the changed state, and must not notice.
+            // The copy shares nodes with the changed state, and must not notice.
             for users in [&users, &before].repeat(6) {
                 let access = if rng.bool() { Access::Read } else { Access::Write };
                 let first = if rng.bool() { from } else { rng.usize(..KEYS) };
-                let end = first + rng.usize(1..4);
+                let longest = if rng.u8(..4) == 0 { KEYS } else { 3 };
+                let end = (first + rng.usize(1..=longest)).min(99);
                 let expected = (first..end).all(|number| is_granted(users, access, number));
 
                 let [key, range_end] = [first, end].map(|number| format!("{number:02}"));
@@ -70,6 +74,47 @@ fn checks_between_changes_see_exactly_the_present_permissions() {
         assert_eq!(Users::decode(&users.encode()).map(|it| it.bytes()), Ok(users.bytes()));
     }
     assert!(outcomes.iter().all(|count| *count > 2000), "denied and allowed: {outcomes:?}");
+}
+
+/// The deadline is for a cost that grows with the square of the permissions, which takes many minutes.
+#[test]
+fn neither_revocations_nor_ranges_across_roles_visit_all_permissions() {
+    const RANGES: usize = 20_000;
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let range = |number: usize| format!("x{number:05} x{:05}", number + 1);
+    let may_write = |users: &Users, from: usize, to: usize| {
+        assert!(Instant::now() < deadline, "from {from} to {to}");
+        let [key, end] = [from, to].map(|number| format!("x{number:05}"));
+        let rights = users.rights(&Identity::by_name("ann")).expect("she is known");
+        rights.check(Access::Write, key.as_bytes(), end.as_bytes()).is_ok()
+    };
+
+    let mut users = users(&format!("{ENABLED}; role r0; role r1; grant ann r0; grant ann r1"));
+    for number in 0..RANGES {
+        run(&mut users, &format!("permit r{} rw {}", number % 2, range(number)));
+    }
+    for number in 0..RANGES {
+        assert!(may_write(&users, number, RANGES));
+        assert!(!may_write(&users, number, RANGES + 1));
+    }
+
+    for number in 0..RANGES - 1 {
+        let (verb, access) = if number % 3 == 0 { ("forbid", "") } else { ("permit", "r") };
+        run(&mut users, &format!("{verb} r{} {access} {}", number % 2, range(number)));
+        assert!(!may_write(&users, number, number + 1));
+        assert!(may_write(&users, number + 1, number + 2));
+    }
+}
+
+#[test]
+fn only_a_hash_that_is_longer_than_bcrypts_counts_as_added() {
+    let mut users = users(ENABLED);
+    let password = |len| change(&format!("passwd ann {}", "x".repeat(len)));
+    assert_eq!(users.added_bytes(&password(60)), 0);
+
+    let most = users.bytes() + users.added_bytes(&password(1_000_000));
+    users.apply(&Identity::Server, &password(1_000_000)).expect("any bytes are a hash");
+    assert!(users.bytes() < most + 60, "{} bytes, of which {most} were judged", users.bytes());
 }
 
 #[test]

@@ -105,9 +105,10 @@ impl Store {
             }
             Action::Users(_) if self.level < Level::Users => Err(Refusal::LevelTooLow.into()),
             Action::Users(change) => {
-                let before = self.users.generation();
+                // A cached denial is checked again whenever it is used, so new rights outdate nothing.
+                let may_restrict = self.users.may_restrict(change);
                 self.users.apply(&entry.caller, change)?;
-                if self.users.generation() != before {
+                if may_restrict {
                     self.lease_access = LeaseAccessCache::default();
                 }
                 Ok(Reply::Done(self.revision))
@@ -284,14 +285,22 @@ mod tests {
         let allowed = CHECKS.take();
         assert!(allowed < 200, "{allowed} checks for 2,000 puts");
 
-        // After a change of the roles, only the first renewal checks the keys.
-        let action = Action::Users(Change::AddRole { role: "other".to_owned() });
-        let entry = Entry { caller: Identity::by_name("root"), action };
-        shared.apply_entry(&entry, Answer::Unwanted).expect("root adds roles");
-        for _ in 0..10 {
-            assert_eq!(shared.check_lease(&Identity::by_name("ann"), 1, Access::Write), Ok(()));
+        // Only the first renewal after a change checks the keys, and only if the change may have taken rights away.
+        let role = || "other".to_owned();
+        let permission = Permission::new(Access::Write, "m", "n");
+        for (change, checks) in [
+            (Change::AddRole { role: role() }, 0),
+            (Change::GrantPermission { role: role(), permission }, 0),
+            (Change::GrantRole { user: "ann".to_owned(), role: role() }, 0),
+            (Change::DeleteRole { role: role() }, 2000),
+        ] {
+            let entry = Entry { caller: Identity::by_name("root"), action: Action::Users(change) };
+            shared.apply_entry(&entry, Answer::Unwanted).expect("root changes roles");
+            for _ in 0..10 {
+                assert_eq!(shared.check_lease(&Identity::by_name("ann"), 1, Access::Write), Ok(()));
+            }
+            assert_eq!(CHECKS.take(), checks, "{entry:?}");
         }
-        assert_eq!(CHECKS.take(), 2000);
 
         assert!(apply("root", put("foreign".to_owned())));
         assert!((0..1000).all(|_| !apply("ann", put("a".to_owned()))));
