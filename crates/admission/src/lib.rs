@@ -11,9 +11,9 @@ pub use ask::{ask_all, ask_members_with, in_parallel};
 mod fitness;
 pub use fitness::Fitness;
 
-mod founding;
+mod bootstrap;
 #[doc(hidden)]
-pub use founding::warn_of_other_backup;
+pub use bootstrap::warn_of_other_backup;
 mod rounds;
 
 pub mod markers;

@@ -7,7 +7,7 @@ use oarlock_core::bootstrap::{Admission, Unwelcome};
 use oarlock_transport::{Identity, TcpError, TcpOptions, TcpTransport};
 
 use crate::ask::Asker;
-use crate::founding;
+use crate::bootstrap;
 use crate::log;
 use crate::network::answer_timeout;
 use crate::rounds::{LOG_TARGET, Rounds};
@@ -71,8 +71,8 @@ impl Survey {
         self
     }
 
-    /// How long an initial member listens before it bootstraps. If it has lost its directory, it does not know the
-    /// members that were added later, but those dial it. Zero skips that guard.
+    /// How long a founder listens before it bootstraps. If it has lost its directory, it does not know the members that
+    /// were added later, but those dial it. Zero skips that guard.
     pub const fn founding_delay(mut self, delay: Duration) -> Self {
         self.founding_delay = delay;
         self
@@ -94,7 +94,7 @@ impl Survey {
         let delay = self.founding_delay;
         let rounds = Rounds::new(asker, &port, self.timeout).surveying(admission, delay);
         block_on(rounds.run(async |evidence, _| {
-            founding::decide(admission, &evidence, delay, SurveyError::Unwelcome)
+            bootstrap::decide(admission, &evidence, delay, SurveyError::Unwelcome)
         }))
     }
 }

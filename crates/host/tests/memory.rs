@@ -71,8 +71,9 @@ fn anonymous_bytes() -> u64 {
 
 /// Bootstraps the groups, writes to each through all hosts, and waits until all sleep.
 fn bootstrap_and_write(hosts: &[Host<Stateless>], groups: Range<u64>) {
-    let found = |group| hosts.iter().map(move |host| host.create(group, 1..=3).expect("it is new"));
-    let nodes: Vec<_> = groups.flat_map(found).collect();
+    let create =
+        |group| hosts.iter().map(move |host| host.create(group, 1..=3).expect("it is new"));
+    let nodes: Vec<_> = groups.flat_map(create).collect();
     let deadline = Instant::now() + WAIT_TIMEOUT;
     for members in nodes.chunks(hosts.len()) {
         let burst = || {

@@ -1,9 +1,9 @@
 //! Oarlock's crates around a plain `RawNode`, without Oarlock's node: `oarlock-raft-storage` keeps the log,
 //! `oarlock-transport` carries the messages, and `oarlock-membership` decides who the members are.
 //!
-//! The program starts itself three times, as the members of a replicated set of words. Two found the cluster, and the
-//! third joins by a snapshot. All are killed and restarted. Then two are lost for good, and the last one goes on alone
-//! after a forced standalone restart.
+//! The program starts itself three times, as the members of a replicated set of words. Two bootstrap the cluster, and
+//! the third joins by a snapshot. All are killed and restarted. Then two are lost for good, and the last one goes on
+//! alone after a forced standalone restart.
 //!
 //! ```sh
 //! cargo run -p oarlock-raft-storage --example three_processes

@@ -1,12 +1,12 @@
 //! Tests of the real binary, one file for each topic.
 #![expect(clippy::print_stderr, reason = "tests print their progress")]
 
+mod bootstrap;
 mod corruption;
 mod crash;
 mod damage;
 mod deploy;
 mod distance;
-mod founding;
 #[cfg(target_os = "linux")]
 mod guests;
 mod histories;

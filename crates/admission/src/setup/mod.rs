@@ -25,7 +25,7 @@ mod error;
 pub use error::{NoRepair, SetupError};
 
 mod alone;
-mod found;
+mod bootstrap;
 mod join;
 mod log_end;
 mod peers;

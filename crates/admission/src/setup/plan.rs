@@ -4,7 +4,7 @@
 //! `restartNode` and `restartAsStandaloneNode` in etcd's `raft.go`. [`repair`] has none. The three only choose a
 //! [`Boot`]. The code that reads and writes the log for it is in `oarlock-core`:
 //!
-//! * for [`start_node`], `found` and `join` in [`bootstrap/start.rs`][start], or
+//! * for [`start_node`], `bootstrap` and `join` in [`bootstrap/start.rs`][start], or
 //!   [`bootstrap_from_backup`](oarlock_core::bootstrap::bootstrap_from_backup);
 //! * for [`restart_node`], `restart` in [`bootstrap/start.rs`][start];
 //! * for [`restart_as_standalone_node`], `rescue` in [`bootstrap/standalone.rs`][standalone].
@@ -42,7 +42,7 @@ pub(super) enum Step {
     SetSnapshotsAside,
     /// Creates an empty log. It fails beside snapshots, whose log is lost.
     CreateLog,
-    /// Lets the program found the member from its other data.
+    /// Lets the program bootstrap the member from its other data.
     Import,
     /// Writes the start into the log.
     Boot(Box<Boot>),
@@ -54,7 +54,7 @@ pub(super) enum Step {
 /// What a starting member asks its peers.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum StartCheck {
-    /// May this member found the cluster (M13)?
+    /// May this member bootstrap the cluster (M13)?
     Bootstrap,
     /// Does any member admit this one (M10)?
     Join,

@@ -41,7 +41,7 @@ pub struct Start<'a, P: Program> {
     log: Option<WalStore>,
     survivor: Option<Survivor>,
     claim: Option<Claim>,
-    /// The id of the cluster that the peers have let this member found.
+    /// The id of the cluster that the peers have let this member bootstrap.
     admitted_cluster: Option<u64>,
     recovered: Option<Recovered>,
     damage: Option<Damage<P::Error>>,

@@ -65,7 +65,7 @@ pub struct Admission {
 
 #[derive(Clone, Debug)]
 enum Intent {
-    Found(Founder),
+    Bootstrap(Founder),
     Rejoin { member: RunningMember, urls: Vec<String> },
 }
 
@@ -85,7 +85,7 @@ impl Admission {
     pub fn bootstrap(id: u64, cluster: &Cluster) -> Self {
         let others = cluster.members().filter(|member| member.id != id);
         let peers = others.map(|member| member.peer_urls.clone()).collect();
-        Self { peers, intent: Intent::Found(Founder::new(id, cluster)) }
+        Self { peers, intent: Intent::Bootstrap(Founder::new(id, cluster)) }
     }
 
     /// As [`bootstrap`](Self::bootstrap), before [`bootstrap_from_backup`](super::bootstrap_from_backup) with the same
@@ -120,7 +120,7 @@ impl Admission {
     /// [levels](Cluster::bootstrapped_at), lowest first.
     #[must_use]
     pub fn or_any_of(mut self, variants: impl IntoIterator<Item = Cluster>) -> Self {
-        if let Intent::Found(founder) = &mut self.intent {
+        if let Intent::Bootstrap(founder) = &mut self.intent {
             founder.variants = variants.into_iter().collect();
         }
         self
@@ -136,7 +136,7 @@ impl Admission {
     #[must_use]
     pub const fn planned(&self) -> Option<(u64, &Cluster)> {
         match &self.intent {
-            Intent::Found(founder) => Some((founder.id, &founder.cluster)),
+            Intent::Bootstrap(founder) => Some((founder.id, &founder.cluster)),
             Intent::Rejoin { .. } => None,
         }
     }
@@ -147,7 +147,7 @@ impl Admission {
     /// The member must not start.
     pub fn decide(&mut self, answers: &[Answer]) -> Result<Decision, Unwelcome> {
         let reason = match &mut self.intent {
-            Intent::Found(founder) => founder.judge(answers, &self.peers)?,
+            Intent::Bootstrap(founder) => founder.judge(answers, &self.peers)?,
             Intent::Rejoin { member, urls } => {
                 let clusters: Vec<_> =
                     answers.iter().filter_map(|answer| answer.cluster(false)).collect();

@@ -28,11 +28,11 @@ const TERM: u64 = 1;
 
 /// Bootstraps a cluster whose state machines begin with a given content instead of empty, for example that of a backup.
 ///
-/// Each bootstrap member calls this once, by itself, with the same list of members and the same content. After that,
-/// and after a crash, it [restarts](super::Boot::Restart) like any other member. The content's hash is part of the
-/// cluster's id, which `Recovered::cluster` has: founders with different contents refuse each other, and so do members
-/// of the cluster from which the backup was taken. No member counts as removed, and no proposal as applied. Members
-/// that join later get the content by a snapshot.
+/// Each founder calls this once, by itself, with the same list of members and the same content. After that, and after a
+/// crash, it [restarts](super::Boot::Restart) like any other member. The content's hash is part of the cluster's id,
+/// which `Recovered::cluster` has: founders with different contents refuse each other, and so do members of the cluster
+/// from which the backup was taken. No member counts as removed, and no proposal as applied. Members that join later
+/// get the content by a snapshot.
 ///
 /// Two clusters from the same backup and list have the same id. Their history ids keep them apart from library level 5
 /// on; below it, choose another token for the second.

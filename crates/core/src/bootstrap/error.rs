@@ -34,7 +34,7 @@ pub enum BootError {
         /// The id of the member.
         id: u64,
     },
-    /// The log has no owner. Found a cluster or join one first.
+    /// The log has no owner. Bootstrap a cluster or join one first.
     #[error("the log belongs to no member yet: bootstrap a cluster or join one")]
     NotInitialised,
     /// The log has entries, but no record of its owner. Another program wrote it.
@@ -49,13 +49,13 @@ pub enum BootError {
     /// The member id is 0, which no member has.
     #[error("a member's id is 0, which no member can have")]
     ZeroId,
-    /// This member is not among the bootstrap members, or not in the members that a peer reported. Check its peer URLs.
+    /// This member is not among the founders, or not in the members that a peer reported. Check its peer URLs.
     #[error("member {id:x} is not among the members given")]
     NotAMember {
         /// The id of the member.
         id: u64,
     },
-    /// The list of bootstrap members has no voter, or contains members that cannot bootstrap a cluster.
+    /// The list of founders has no voter, or contains members that cannot bootstrap a cluster.
     #[error("these members cannot bootstrap a cluster: {0}")]
     Founders(&'static str),
     /// The state machine could not write out the content of the backup, with which the cluster was to begin.
@@ -75,7 +75,7 @@ pub enum BootError {
     )]
     EmptyBackup,
     /// There is a snapshot, but the log has no owner: an earlier start ended while it bootstrapped a cluster from a
-    /// backup. Found it from the backup again, or move the data aside first.
+    /// backup. Bootstrap it from the backup again, or move the data aside first.
     #[error(
         "snapshot {0} is left of an unfinished bootstrap from a backup: repeat that bootstrap, or move the \
          data aside first"

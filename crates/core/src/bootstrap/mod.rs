@@ -57,16 +57,15 @@ pub use standalone::{Standalone, plan_standalone};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Boot {
-    /// Found a cluster together with the other bootstrap members, which must all get the same list.
+    /// Bootstrap a cluster together with the other founders, which must all get the same list.
     ///
-    /// A bootstrap member that lost its log must not do this again. Ask the others first ([`Admission`]).
+    /// A founder that lost its log must not do this again. Ask the others first ([`Admission`]).
     ///
     /// The state machines begin empty. [`bootstrap_from_backup`] lets them begin with a content.
     New {
         /// This member's id, which `cluster` must list.
         id: u64,
-        /// The bootstrap members and the cluster's id. [`Cluster::bootstrapped_at`] adds the levels at which they
-        /// start.
+        /// The founders and the cluster's id. [`Cluster::bootstrapped_at`] adds the levels at which they start.
         cluster: Cluster,
     },
     /// Join a cluster that has added this member before (`NodeHandle::add_voter` or `change_members`).

@@ -16,8 +16,8 @@ use crate::Vitals;
 use crate::error::{DirectoryVerdict, Unwelcome};
 use crate::log_view::HistoryState;
 
-/// The levels at which later versions of a program found the cluster that an earlier version bootstrapped at 0.0, as
-/// the server does (L11).
+/// The levels at which later versions of a program bootstrap the cluster that an earlier version bootstrapped at 0.0,
+/// as the server does (L11).
 const BOOTSTRAP_LEVELS: [Levels; 2] = [Levels::new(1, 0), Levels::new(1, 1)];
 
 /// The highest levels that [`is_bootstrapped_alone`] tries. Each pair of levels costs one hash.

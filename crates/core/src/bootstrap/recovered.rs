@@ -56,8 +56,7 @@ pub struct BootState {
     pub id: u64,
     /// The cluster at the snapshot. Without a snapshot it has only an id, and the log's entries fill it.
     pub cluster: Cluster,
-    /// The members to connect to until applied entries list others: the bootstrap members, or those that a peer
-    /// reported.
+    /// The members to connect to until applied entries list others: the founders, or those that a peer reported.
     pub contacts: Vec<Member>,
     /// The snapshot to restore the state machine from, with its configuration; entries after it are applied again.
     pub snapshot: Option<SnapshotMark>,

@@ -18,10 +18,9 @@ use crate::util::ids::random_id;
 
 const LOG_TARGET: &str = "oarlock_raftnode::bootstrap::start";
 
-/// Bootstraps a cluster as etcd's raft does in `StartNode`: conf changes 1 to n of term 1 add the bootstrap members,
-/// and count as committed. The configuration at index 0 is empty, so a member that joins later replays the same
-/// entries, and never considers itself the only voter. If the cluster starts at a level above 0, the next entry says so
-/// (L6).
+/// Bootstraps a cluster as etcd's raft does in `StartNode`: conf changes 1 to n of term 1 add the founders, and count
+/// as committed. The configuration at index 0 is empty, so a member that joins later replays the same entries, and
+/// never considers itself the only voter. If the cluster starts at a level above 0, the next entry says so (L6).
 pub(super) fn bootstrap(
     store: &mut dyn LogStore,
     snapshots: &dyn SnapshotStore,

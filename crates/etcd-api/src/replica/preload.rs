@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     /// Bootstraps a member in `dir` whose only snapshot has `store`.
-    fn found(dir: &Path, store: Store) -> (Arc<dyn SnapshotStore>, SnapshotId) {
+    fn bootstrap(dir: &Path, store: Store) -> (Arc<dyn SnapshotStore>, SnapshotId) {
         let mut log = WalOptions::new(dir).maintainer(false).create().expect("a log");
         let cluster =
             Cluster::from_initial("token", &[("a", ["http://127.0.0.1:1"])]).expect("valid");
@@ -135,7 +135,7 @@ mod tests {
             let put = Op::Put(PutRequest { key, value, ..Default::default() });
             store.apply(&put, Answer::Unwanted).expect("a put");
         }
-        let (_, id) = found(dir.path(), store);
+        let (_, id) = bootstrap(dir.path(), store);
         let preload = Preload::begin(&dir.path().join("snap")).expect("a file");
         assert_eq!(preload.finish(id).expect("the store").0.size().keys, 20);
     }
@@ -146,7 +146,7 @@ mod tests {
         let snap = dir.path().join("snap");
         assert!(Preload::begin(&snap).is_none());
         assert!(!snap.exists());
-        let (snapshots, id) = found(dir.path(), Store::default());
+        let (snapshots, id) = bootstrap(dir.path(), Store::default());
 
         let preloads = |wanted| Preload::begin(&snap).expect("a file").finish(wanted).is_some();
         assert!(preloads(id));

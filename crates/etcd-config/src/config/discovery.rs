@@ -1,7 +1,7 @@
 //! `--discovery-srv`: the founders come from SRV records. Source: `GetCluster` in etcd's `client/pkg/srv/srv.go`.
 //!
 //! etcd leaves out a service whose lookup fails, and a target without an address. Founders could then have different
-//! lists, and found several clusters. Here a failed lookup fails the start, and every target counts.
+//! lists, and bootstrap several clusters. Here a failed lookup fails the start, and every target counts.
 
 use super::{
     Config, DEFAULT_CLUSTER,

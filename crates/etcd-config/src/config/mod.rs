@@ -71,7 +71,7 @@ const MAX_ELECTION_TIMEOUT_MS: u64 = 50_000;
 /// Whether to bootstrap a cluster or to join one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InitialState {
-    /// Found the cluster of `--initial-cluster`.
+    /// Bootstrap the cluster of `--initial-cluster`.
     New,
     /// Join a running cluster that has added this member.
     Existing,
@@ -144,7 +144,7 @@ pub struct Config {
     pub advertise_client: Vec<String>,
     /// Where the client URLs come from.
     pub(crate) client_origin: Origin,
-    /// The name and the peer URLs of each bootstrap member. Empty until `discovery` has looked them up.
+    /// The name and the peer URLs of each founder. Empty until `discovery` has looked them up.
     pub initial_cluster: Vec<(String, Vec<String>)>,
     /// Where the founders are looked up, if they are not listed.
     pub discovery: Option<Discovery>,
@@ -438,7 +438,7 @@ impl Config {
         has_ca && self.listen_peer.iter().all(|listen| listen.url.starts_with("https://"))
     }
 
-    /// The peer URLs of the other bootstrap members.
+    /// The peer URLs of the other founders.
     pub fn other_peer_urls(&self) -> Vec<String> {
         let others = self.initial_cluster.iter().filter(|(name, _)| *name != self.name);
         others.flat_map(|(_, urls)| urls.clone()).collect()

@@ -145,11 +145,11 @@ impl<M: Machines> Groups<M> {
         self: &Arc<Self>,
         id: u64,
         hosts: &BTreeSet<u32>,
-        founding: Bootstrap,
+        cause: Bootstrap,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         let cluster = self.first_cluster(id, hosts)?;
         let how = Boot::New { id: self.engine.guard.host.into(), cluster: cluster.clone() };
-        self.bootstrap(id, hosts, founding, cluster, |log, snapshots| boot(log, snapshots, &how))
+        self.bootstrap(id, hosts, cause, cluster, |log, snapshots| boot(log, snapshots, &how))
     }
 
     /// Returns the cluster of a new, empty group. Fails for an id of 0, or if this host is not among the founders.
@@ -169,7 +169,7 @@ impl<M: Machines> Groups<M> {
         self: &Arc<Self>,
         id: u64,
         hosts: &BTreeSet<u32>,
-        founding: Bootstrap,
+        cause: Bootstrap,
         cluster: Cluster,
         boot: impl FnOnce(&mut dyn LogStore, &dyn SnapshotStore) -> Result<Recovered, BootError>,
     ) -> Result<NodeHandle<Output<M>>, Error> {
@@ -184,14 +184,14 @@ impl<M: Machines> Groups<M> {
         }
 
         // Before all other checks: programs that repeat their calls at every start expect this error (H19).
-        if self.was_removed(id, hosts, founding, &cluster) {
+        if self.was_removed(id, hosts, cause, &cluster) {
             return Err(Error::Removed { group: id });
         }
 
         let lost = self.engine.guard.record.lost();
         let living = hosts - &lost;
         living.iter().try_for_each(|host| self.check_target(*host))?;
-        if founding == Bootstrap::Called
+        if cause == Bootstrap::Called
             && let Some(&host) = hosts.intersection(&lost).next()
         {
             self.check_late_founder(id, &living, host)?;
@@ -209,7 +209,7 @@ impl<M: Machines> Groups<M> {
         &self,
         id: u64,
         hosts: &BTreeSet<u32>,
-        founding: Bootstrap,
+        cause: Bootstrap,
         cluster: &Cluster,
     ) -> bool {
         if self.engine.guard.record.journal().is_deleted(id, cluster.id(), None) {
@@ -219,7 +219,7 @@ impl<M: Machines> Groups<M> {
         if self.engine.log.tombstone(id).is_some_and(|last| last >= founder) {
             return true;
         }
-        founding == Bootstrap::Called
+        cause == Bootstrap::Called
             && self.tombstones_prevent_majority(id, hosts)
             && !self.runs_elsewhere(id, hosts, cluster)
     }

@@ -190,7 +190,7 @@ impl<M: Machines> Claim<M> {
         let was_invited = journal.origin(self.id, cluster.id()).is_some();
         drop(journal);
 
-        let Some((group, log)) = self.unfounded(cluster)? else {
+        let Some((group, log)) = self.child_to_bootstrap(cluster)? else {
             let is_removing = self.groups.table.read().get(&self.id).map(Entry::is_removing);
             let is_taken = match is_removing {
                 Some(false) => !self.is_of(cluster),
@@ -209,7 +209,10 @@ impl<M: Machines> Claim<M> {
 
     /// Returns the child's local member and its empty log. `None` if the child has no member on this host, if the table
     /// already has the group, or if that member was removed.
-    fn unfounded(&self, cluster: &Cluster) -> Result<Option<(GroupMember, GroupStore)>, Error> {
+    fn child_to_bootstrap(
+        &self,
+        cluster: &Cluster,
+    ) -> Result<Option<(GroupMember, GroupStore)>, Error> {
         let is_known = self.groups.table.read().contains_key(&self.id);
         let own = member_on(cluster, self.groups.engine.guard.host).filter(|_| !is_known);
         let Some(member) = own.map(|own| own.id) else { return Ok(None) };
@@ -241,7 +244,7 @@ impl<M: Machines> Claim<M> {
     pub(super) fn resume_fork(&self) -> Result<(), Error> {
         let Groups { engine, machines, settings, .. } = &*self.groups;
         let Some(cluster) = engine.guard.record.fork(self.id)? else { return Ok(()) };
-        if let Some((group, log)) = self.unfounded(&cluster)? {
+        if let Some((group, log)) = self.child_to_bootstrap(&cluster)? {
             let state = self.guarded(|| {
                 let machine = machines.open(group.into())?;
                 if machine.keeps_own_data() && machine.applied_index() == Group::FORK_INDEX {

@@ -68,10 +68,10 @@ impl<M: Machines> Groups<M> {
         self: &Arc<Self>,
         id: u64,
         hosts: &BTreeSet<u32>,
-        founding: Bootstrap,
+        cause: Bootstrap,
     ) -> Result<NodeHandle<Output<M>>, Error> {
         if hosts.contains(&0) || !hosts.contains(&self.engine.guard.host) {
-            return self.create(id, hosts, founding); // returns the matching error
+            return self.create(id, hosts, cause); // returns the matching error
         }
 
         let creation = Some(Creation { group: id, founders: hosts.iter().copied().collect() });
@@ -80,7 +80,7 @@ impl<M: Machines> Groups<M> {
             self.add_origin(id, founders(self.settings.token_id, id, hosts).id(), &origin)?;
         }
 
-        let node = self.create(id, hosts, founding)?;
+        let node = self.create(id, hosts, cause)?;
         // The member may be from an earlier call of `create`.
         self.engine.log.sync()?;
         if let Some(replica) = self.replica(id) {

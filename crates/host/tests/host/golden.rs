@@ -51,7 +51,7 @@ fn version_1_of_record_hello_and_cluster_ids_is_understood() {
     peer.hello = [HELLO, READS_PROOFS].concat().into();
     process.handler().admit(&peer).expect("it continues the start that is known");
     assert_eq!(
-        process.host().create(7, [1, 2]).expect("it is founded").cluster().id(),
+        process.host().create(7, [1, 2]).expect("it is bootstrapped").cluster().id(),
         0x8a19_fa0f_7c70_0461
     );
 }

@@ -1,8 +1,8 @@
 //! Members, changes and rescues through the public API.
 
+mod bootstrap;
 mod cluster;
 mod configuration;
-mod founding;
 mod plain;
 mod profiles;
 mod properties;

@@ -133,7 +133,7 @@ fn a_member_that_is_added_keeps_its_urls() {
     assert_eq!(change.changes, [Change::AddVoter(member(1))]);
 }
 
-/// Three bootstrap members, an acknowledged write and, above the commit index, an unacknowledged addition.
+/// Three founders, an acknowledged write and, above the commit index, an unacknowledged addition.
 fn with_tail() -> Case {
     let entries = log(1, 1, &[Some(add(1)), Some(add(2)), Some(add(3)), None, None, Some(add(4))]);
     Case::new(1, entries).commit(4)

@@ -128,7 +128,7 @@ impl Node {
         let has_others = recovered.contacts.iter().any(|member| member.id != shared.id);
         let elects_early = has_others && shared.config.initial_tick_advance && !interval.is_zero();
 
-        let is_listening = shared.founding.is_listening();
+        let is_listening = shared.founding_delay.is_listening();
         core.hold_campaigns(is_listening);
         if is_listening {
             let delay = shared.config.founding_delay;

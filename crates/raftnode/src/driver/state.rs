@@ -42,7 +42,7 @@ use crate::waiter::{Pending, Resolver, pending};
 
 pub(super) mod answers;
 mod attributes;
-mod founding;
+mod founding_delay;
 #[cfg(feature = "metrics")]
 pub(super) mod histograms;
 mod kind;
@@ -108,7 +108,7 @@ pub(crate) struct NodeState {
     /// See [`StateMachine::session_level`](crate::StateMachine::session_level).
     pub(crate) session_level: AtomicU32,
     pub(crate) subscribers: Subscribers,
-    pub(crate) founding: founding::FoundingWait,
+    pub(crate) founding_delay: founding_delay::FoundingDelay,
     /// See [`Status::handshake_skipped`].
     pub(crate) handshake_skipped: AtomicBool,
     /// The incarnation in new proposal ids. The writer raises it if the data directory is an older copy (O22).
@@ -258,7 +258,7 @@ impl NodeState {
                 .map(|state| Box::new(ServiceWatch::new(&state, recovered.incarnation == 1))),
             session_level: AtomicU32::new(0),
             subscribers: Subscribers::default(),
-            founding: founding::FoundingWait::new(&config, recovered),
+            founding_delay: founding_delay::FoundingDelay::new(&config, recovered),
             handshake_skipped: AtomicBool::new(false),
             config,
             incarnation: AtomicU64::new(recovered.incarnation),

@@ -269,7 +269,7 @@ fn with_an_inert_ticker_time_passes_only_by_request() {
     let cluster = TestCluster::new(1, config().heartbeat_interval(Duration::ZERO));
     let id = cluster.ids()[0];
     assert_eq!(cluster.handle(id).until_leader(Duration::from_millis(100)).wait().ok(), None);
-    wait_for("the founding entries to be applied", || {
+    wait_for("the bootstrap entries to be applied", || {
         (cluster.handle(id).vitals().applied > 0).then_some(())
     });
     cluster.handle(id).advance_ticks(1);

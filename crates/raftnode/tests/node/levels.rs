@@ -264,7 +264,7 @@ fn founders_begin_at_their_level_and_refuse_others() {
     }
     members[0].node().propose("x").wait().expect("two of three agree");
     let calls = members[0].calls();
-    assert_eq!(calls, ["level 0", "level 1", "x"], "from the founding entries on");
+    assert_eq!(calls, ["level 0", "level 1", "x"], "from the bootstrap entries on");
     let refused = wait_for("the third to be refused", || {
         // The third member may query the others, and end, before any of them dials it.
         let end = members[2].node().end().map(|end| end.to_string());

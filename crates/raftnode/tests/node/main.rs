@@ -22,7 +22,7 @@ mod descriptors;
 mod endings;
 mod examples;
 mod fetch;
-mod founding;
+mod founding_delay;
 mod full_disk;
 mod group_commit;
 mod handoff;

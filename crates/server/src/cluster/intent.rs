@@ -11,7 +11,7 @@ use oarlock_etcd_config::{Config, InitialState, etcd_data};
 use oarlock_membership::Cluster;
 use oarlock_raftnode::bootstrap::{Remedy, Standalone, Survey};
 
-use super::{force, founding};
+use super::{bootstrap, force};
 use crate::exit::{Failure, Kind};
 
 /// How long a founder or a restored member waits while the machines of an old cluster are replaced one by one, and a
@@ -26,8 +26,8 @@ pub(crate) fn of(config: &Config) -> Intent {
         urls: own_urls(config),
         members: config.initial_cluster.clone(),
         token: config.token.clone(),
-        bootstrap_levels: founding::levels(config.max_levels),
-        adoptable_levels: founding::POSSIBLE.into(),
+        bootstrap_levels: bootstrap::levels(config.max_levels),
+        adoptable_levels: bootstrap::POSSIBLE.into(),
         reads: supported_levels(MAX_LEVEL).lower(config.max_levels),
         application: None,
         restored_term: 1,
@@ -111,7 +111,7 @@ pub(crate) fn failure(config: &Config, goal: Goal, refused: Refused<Failure>) ->
 fn in_terms_of_flags(config: &Config, goal: Goal, error: SetupError) -> Failure {
     match error {
         SetupError::Level { needed, .. } if goal == Goal::Found => {
-            founding::above_cap(needed, config.max_levels)
+            bootstrap::above_cap(needed, config.max_levels)
         }
         SetupError::NothingToRescue { .. } => force::no_data(config),
         SetupError::Unwelcome(_) => Failure::from(error).at(&config.data_dir, None),

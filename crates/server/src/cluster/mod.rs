@@ -1,8 +1,8 @@
 //! The other members, as a starting member sees them: bootstrap or joining with them, going on without them, being
 //! replaced by them, and their addresses.
 
+pub(crate) mod bootstrap;
 pub(crate) mod force;
-pub(crate) mod founding;
 pub(crate) mod intent;
 pub(crate) mod moved_members;
 pub(crate) mod obstacles;

@@ -310,7 +310,7 @@ fn damage_in_a_left_segment_names_the_place_too() {
     });
 }
 
-/// A bootstrap member that lost its data would vote again in a cluster that has counted its votes.
+/// A founder that lost its data would vote again in a cluster that has counted its votes.
 #[test]
 fn wiped_founder_is_refused_while_its_peers_know_it() {
     scenario("wiped founder", |scratch| {

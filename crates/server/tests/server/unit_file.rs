@@ -126,7 +126,7 @@ fn settings_that_must_not_be_ignored_exit_64() {
     }
 }
 
-/// The units of distributions have `Type=notify`, and bootstrap members are started one after the other.
+/// The units of distributions have `Type=notify`, and founders are started one after the other.
 #[test]
 fn systemd_is_told_once_the_ports_answer_without_a_quorum() {
     scenario("READY=1", |scratch| {

@@ -1,4 +1,4 @@
-//! Founding, joining and leaving, and the mistakes that would give two clusters or a member that votes twice.
+//! Bootstrapping, joining and leaving, and the mistakes that would give two clusters or a member that votes twice.
 
 use std::net::TcpListener;
 

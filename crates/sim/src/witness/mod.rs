@@ -187,9 +187,9 @@ impl Witness {
     }
 
     /// A cluster begins, with what its founders have committed.
-    pub fn bootstrap(&mut self, cluster: Cluster, founding: Vec<Entry>) {
+    pub fn bootstrap(&mut self, cluster: Cluster, entries: Vec<Entry>) {
         self.fold = vec![(0, cluster, Configuration::default())];
-        for entry in founding {
+        for entry in entries {
             self.commit(entry, 1);
         }
     }

@@ -109,7 +109,7 @@ fn a_crash_while_bootstrapping_from_a_backup_leaves_nothing_or_all_of_it() {
             place.reboot(loss);
 
             let whole = place.log_is_initialised();
-            assert!(whole || !first, "{at}: a founding that returned is durable");
+            assert!(whole || !first, "{at}: a bootstrap that returned is durable");
             if !whole {
                 let (_, snapshots) = place.open();
                 if snapshots.newest(&|_| true).expect("readable").is_some() {

@@ -129,7 +129,7 @@ fn a_founder_among_three_waits_for_the_others() {
         let reader = place.open().0.reader();
         let mut node = PlainNode::begin(&recovered, reader);
         assert!(!node.run(place, MAX_TICKS), "one of three is no majority");
-        assert_eq!(node.cluster.voters().count(), 3, "it has applied the founding");
+        assert_eq!(node.cluster.voters().count(), 3, "it has applied the bootstrap entries");
         assert_eq!(node.raw.raft.state, StateRole::Candidate);
     });
 }

@@ -90,12 +90,12 @@ fn a_crash_at_any_step_of_a_boot_leaves_a_log_that_boots() {
     for loss in 0..LOSS_PATTERNS {
         for cut in 0.. {
             let mut place = Place::disk();
-            let found = Boot::New {
+            let bootstrap = Boot::New {
                 id: founders(3).members().next().expect("three").id,
                 cluster: founders(3),
             };
             place.cut_power_after(cut);
-            let first = place.try_boot(&found).ok();
+            let first = place.try_boot(&bootstrap).ok();
             let mut spared = place.untouched_by_the_cut();
             place.reboot(loss);
             let whole = place.log_is_initialised();
@@ -105,7 +105,7 @@ fn a_crash_at_any_step_of_a_boot_leaves_a_log_that_boots() {
             );
             if !whole {
                 place
-                    .boot(&found)
+                    .boot(&bootstrap)
                     .unwrap_or_else(|error| panic!("cut {cut}, loss {loss}: {error}"));
             }
             let before = place.metadata().incarnation;
@@ -142,12 +142,12 @@ fn an_unsynced_boot_is_there_whole_or_not_at_all() {
         let cluster = founders(3);
         let id = cluster.members().next().expect("three").id;
         log.fail_next_sync();
-        let found = Boot::New { id, cluster };
-        assert_matches!(boot(&mut log, &snapshots, &found), Err(BootError::Log(_)));
+        let bootstrap = Boot::New { id, cluster };
+        assert_matches!(boot(&mut log, &snapshots, &bootstrap), Err(BootError::Log(_)));
         let mut log = log.crash_keeping(kept);
         let kept = kept == 1;
         assert_eq!(is_initialised(&log).expect("readable"), kept);
-        let next = if kept { Boot::Restart } else { found };
+        let next = if kept { Boot::Restart } else { bootstrap };
         let recovered = boot(&mut log, &snapshots, &next).expect("as before, or as after");
         assert_eq!(recovered.last_index, 3);
     }
@@ -191,12 +191,12 @@ fn a_full_disk_is_told_as_such() {
     log.set_full(true);
     let cluster = founders(1);
     let id = cluster.members().next().expect("one").id;
-    let found = Boot::New { id, cluster };
-    let result: Result<Recovered, _> = boot(&mut log, &MemSnapshots::new(), &found);
+    let bootstrap = Boot::New { id, cluster };
+    let result: Result<Recovered, _> = boot(&mut log, &MemSnapshots::new(), &bootstrap);
     assert_matches!(result, Err(BootError::Log(oarlock_logstore::LogError::NoSpace { .. })));
     assert_eq!(log.state().expect("readable").metadata, "");
     log.set_full(false);
-    boot(&mut log, &MemSnapshots::new(), &found).expect("there is room now");
+    boot(&mut log, &MemSnapshots::new(), &bootstrap).expect("there is room now");
 }
 
 #[test]

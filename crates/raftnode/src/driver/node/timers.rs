@@ -48,7 +48,7 @@ impl Node {
     }
 
     pub(super) fn on_time(&mut self, now: Instant) {
-        self.end_founding_wait(now);
+        self.end_founding_delay(now);
         self.on_tick(now);
         self.check_stalls(now);
 
@@ -85,9 +85,9 @@ impl Node {
     }
 
     /// Lets a sole founder campaign, once no peer has dialled it for the founding delay (M9).
-    fn end_founding_wait(&mut self, now: Instant) {
+    fn end_founding_delay(&mut self, now: Instant) {
         if self.listens_until.take_if(|until| now >= *until).is_some() {
-            self.shared.founding.end();
+            self.shared.founding_delay.end();
             self.core.hold_campaigns(false);
             self.core.handle_campaign();
         }

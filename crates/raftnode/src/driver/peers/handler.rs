@@ -219,7 +219,7 @@ impl Handler for PeerHandler {
     }
 
     fn admit(&self, peer: &PeerInfo) -> Result<(), Refusal> {
-        if self.shared.founding.is_listening() {
+        if self.shared.founding_delay.is_listening() {
             self.shared.refuse_bootstrap(peer, self.shared.id);
             return Err(Refusal::Busy);
         }
@@ -312,7 +312,7 @@ impl Handler for PeerHandler {
     }
 
     fn misdirected(&self, peer: &PeerInfo, member: u64) {
-        if self.shared.founding.is_listening() {
+        if self.shared.founding_delay.is_listening() {
             return self.shared.refuse_bootstrap(peer, member);
         }
 
@@ -328,7 +328,7 @@ impl Handler for PeerHandler {
 
     fn members(&self) -> Option<Bytes> {
         let cluster = self.shared.read(Published::report);
-        let has_begun = cluster.members().len() > 0 && !self.shared.founding.is_listening();
+        let has_begun = cluster.members().len() > 0 && !self.shared.founding_delay.is_listening();
         has_begun.then(|| cluster.encode().into())
     }
 

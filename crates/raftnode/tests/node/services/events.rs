@@ -72,7 +72,7 @@ fn leadership_is_gained_only_when_earlier_entries_are_applied() {
     let cluster = TestCluster::new(2, config());
     let [first, second] = cluster.ids()[..] else { panic!("two members") };
     cluster.elect(first);
-    cluster.handle(second).read_index().wait().expect("the founding is applied");
+    cluster.handle(second).read_index().wait().expect("the bootstrap entries are applied");
     let gate = cluster.nodes[&second].journal.gate.lock();
     cluster.handle(first).propose("wait").wait().expect("applied");
     cluster.lead(second);

@@ -20,7 +20,7 @@ use oarlock_raftnode::{SnapshotView, bootstrap::bootstrap_from_backup};
 
 use super::{BackupFile, refused, target::Target};
 use crate::{
-    cluster::founding::LEVELS,
+    cluster::bootstrap::LEVELS,
     exit::{Failure, Kind},
     fault,
     tools::{

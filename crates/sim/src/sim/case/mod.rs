@@ -35,7 +35,7 @@ const TIME: Duration = Duration::from_secs(15);
 pub struct Case {
     /// Decides everything else.
     pub seed: u64,
-    /// How many members found the cluster, 1 to 7.
+    /// How many members bootstrap the cluster, 1 to 7.
     pub members: Option<u64>,
     /// The kinds of faults that may strike.
     pub faults: Option<BTreeSet<Fault>>,

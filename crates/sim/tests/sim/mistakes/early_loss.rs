@@ -22,7 +22,7 @@ impl World {
             self.switch_off(at);
         }
         for at in 0..count {
-            self.machines[at].call = Call::Found(plan);
+            self.machines[at].call = Call::Bootstrap(plan);
             self.restart(at);
         }
         self.wait(STEP_ROUNDS, |world| !world.histories.is_empty());

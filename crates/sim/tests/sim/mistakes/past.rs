@@ -111,7 +111,7 @@ impl World {
 
         // With self-repair, joiners are started like founders, with the present list.
         let call = match self.is_repairing {
-            true => Call::Found(self.add_plan(
+            true => Call::Bootstrap(self.add_plan(
                 all.clone(),
                 "token",
                 Levels::new(1, 0),

@@ -35,7 +35,7 @@ pub(super) enum Call {
     /// Lists no peers, and does not run without a directory.
     Restart,
     /// Bootstraps by the plan with this number.
-    Found(usize),
+    Bootstrap(usize),
     /// Joins through these machines.
     Join(Vec<usize>),
 }
@@ -133,7 +133,7 @@ impl World {
         } else {
             self.mount(at, None);
         }
-        self.machines[at].call = Call::Found(plan);
+        self.machines[at].call = Call::Bootstrap(plan);
     }
 
     /// Wipes a machine, and does what `oarlock snapshot restore` does. That asks no peer.
@@ -156,14 +156,18 @@ impl World {
     }
 
     pub(super) fn plan(&self, at: usize) -> Option<&Plan> {
-        if let Call::Found(plan) = self.machines[at].call { Some(&self.plans[plan]) } else { None }
+        if let Call::Bootstrap(plan) = self.machines[at].call {
+            Some(&self.plans[plan])
+        } else {
+            None
+        }
     }
 
     /// The other machines in the list of a machine's call.
     pub(super) fn contacts(&self, at: usize) -> Vec<usize> {
         let listed = match &self.machines[at].call {
             Call::Restart => &[][..],
-            Call::Found(plan) => &self.plans[*plan].machines,
+            Call::Bootstrap(plan) => &self.plans[*plan].machines,
             Call::Join(machines) => machines,
         };
         listed.iter().copied().filter(|other| *other != self.address(at)).collect()
@@ -193,7 +197,7 @@ impl World {
             _ if enters => Goal::Enter {
                 may_found: !restores && (self.may_found(at) || self.contacts(at).is_empty()),
             },
-            Call::Found(_) => Goal::Found,
+            Call::Bootstrap(_) => Goal::Found,
             Call::Join(_) if self.kind == Kind::Server => Goal::JoinAsListed,
             Call::Join(_) => Goal::Join,
         }

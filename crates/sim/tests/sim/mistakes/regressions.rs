@@ -45,8 +45,8 @@ fn a_sole_founder_is_recognized_at_any_bootstrap_levels() {
     for levels in [Levels::ZERO, Levels::new(1, 1), Levels::new(4, 0), Levels::new(5, 7)] {
         let (mut disk, cluster) = (MemDisk::default(), founders(1).bootstrapped_at(levels));
         let id = cluster.member_by_name("0").expect("listed").id;
-        let recovered =
-            boot(&mut disk.store, &disk.snapshots, &Boot::New { id, cluster }).expect("a founding");
+        let recovered = boot(&mut disk.store, &disk.snapshots, &Boot::New { id, cluster })
+            .expect("a bootstrap");
         assert!(recovered.is_sole_founder(), "at {levels}");
     }
 }

@@ -187,7 +187,7 @@ impl World {
     }
 
     fn bootstrapped(&mut self, at: usize, attempt: &Attempt) -> usize {
-        let Call::Found(plan) = self.machines[at].call else {
+        let Call::Bootstrap(plan) = self.machines[at].call else {
             panic!("only a founder has entries at first")
         };
         let (id, others) = (self.plans[plan].id_at(at), self.contacts(at));
@@ -381,7 +381,7 @@ impl World {
                     || is_dialled
                     || has_run
                     || self.histories.iter().any(is_removed),
-                "machine {at} is refused at the first founding: {error}"
+                "machine {at} is refused at the first bootstrap: {error}"
             );
             self.note(at, "is refused as a founder");
         }

@@ -22,7 +22,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 fn acknowledged_lines_survive_compaction_and_power_cuts() -> Result<(), Box<dyn Error>> {
     let cluster = Cluster::from_initial("test", &[("a", ["http://a:2380"])])?;
     let id = cluster.member_by_name("a").ok_or("a is not listed")?.id;
-    let founding = Boot::New { id, cluster };
+    let bootstrap = Boot::New { id, cluster };
     let config = Config::new()
         .founding_delay(Duration::ZERO)
         .snapshot_count(ENTRIES_PER_SNAPSHOT)
@@ -32,7 +32,7 @@ fn acknowledged_lines_survive_compaction_and_power_cuts() -> Result<(), Box<dyn 
 
     for start in 0..STARTS {
         let (mut log, snapshots) = (disk.log(), SnapshotFiles::open(&dir)?);
-        let recovered = boot_or_restart(&mut log, &snapshots, &founding)?;
+        let recovered = boot_or_restart(&mut log, &snapshots, &bootstrap)?;
         assert!(recovered.first_index > released, "start {start}: released entries are back");
         let (reader, last_at_start) = (log.reader(), recovered.last_index);
         let transport = Arc::new(MemNetwork::new(1).endpoint(recovered.identity()));

@@ -1,4 +1,4 @@
-//! The wait of a sole founder before its first election (M9).
+//! The founding delay, for which a sole founder listens before its first election (M9).
 //!
 //! No member can have been added to its cluster yet. So a peer that dials it belongs to an earlier cluster, whose
 //! member at this address has lost its directory.
@@ -14,13 +14,13 @@ use super::NodeState;
 use crate::driver::inbox::input::Control;
 
 #[derive(Debug)]
-pub(crate) struct FoundingWait {
+pub(crate) struct FoundingDelay {
     is_listening: AtomicBool,
     /// A restored member replaces a cluster with another id, whose last members may still dial (M3).
     is_restored: bool,
 }
 
-impl FoundingWait {
+impl FoundingDelay {
     pub(super) fn new(config: &Config, recovered: &Recovered) -> Self {
         let is_due = !config.founding_delay.is_zero() && recovered.is_unelected_sole_founder();
         Self { is_listening: is_due.into(), is_restored: recovered.snapshot.is_some() }
@@ -38,7 +38,7 @@ impl FoundingWait {
 impl NodeState {
     /// Ends a founder that still listens, because `peer` expects the member `expected` at its address.
     pub(crate) fn refuse_bootstrap(&self, peer: &PeerInfo, expected: u64) {
-        if self.founding.is_restored && peer.cluster != self.cluster().id() {
+        if self.founding_delay.is_restored && peer.cluster != self.cluster().id() {
             return;
         }
 

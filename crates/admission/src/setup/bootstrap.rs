@@ -1,4 +1,4 @@
-//! The checks that an [`Admission`] decides: may a member found its cluster, and does its directory belong to the
+//! The checks that an [`Admission`] decides: may a member bootstrap its cluster, and does its directory belong to the
 //! cluster of its list (M13, M15)?
 
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::log_end::LogEnd;
 use super::peers::{LONG_TIMEOUT, StartingMember};
 use super::waits::{self, Applicant};
 use super::{Disk, SetupError, Watcher};
-use crate::founding;
+use crate::bootstrap;
 use crate::rounds::{Evidence, Next, Peer};
 use crate::survey::DEFAULT_TIMEOUT;
 
@@ -72,10 +72,10 @@ impl StartingMember<'_> {
                     Ok(Answer::Member(theirs) | Answer::Planned(theirs)) => Some(theirs),
                     _ => None,
                 });
-                may_warn = !founding::warn_of_other_backup(id, ours, theirs);
+                may_warn = !bootstrap::warn_of_other_backup(id, ours, theirs);
             }
 
-            let next = founding::decide(&mut admission, &evidence, delay, SetupError::Unwelcome)?;
+            let next = bootstrap::decide(&mut admission, &evidence, delay, SetupError::Unwelcome)?;
             if !matches!(next, Next::Done(())) {
                 return Ok(next);
             }
@@ -147,7 +147,8 @@ impl StartingMember<'_> {
         )))
     }
 
-    /// Asks the listed members until one admits this one, or all are fellow founders and [`founding`] has no objection.
+    /// Asks the listed members until one admits this one, or all are fellow founders and [`bootstrap::decide`] has no
+    /// objection.
     pub(super) async fn join_or_bootstrap(&self) -> Result<Boot, SetupError> {
         let (id, founders) = self.founders()?;
         let cluster = founders.bootstrapped_at(self.intent.bootstrap_levels);
@@ -168,10 +169,10 @@ impl StartingMember<'_> {
             }
 
             // The wait for the last founder has left time for dials, even without a delay.
-            founding::check_diallers(id, &cluster, &evidence).map_err(refusal)?;
+            bootstrap::check_diallers(id, &cluster, &evidence).map_err(refusal)?;
             let admission = &mut Admission::bootstrap(id, &cluster);
             let delay = self.intent.founding_delay;
-            Ok(match founding::decide(admission, &evidence, delay, refusal)? {
+            Ok(match bootstrap::decide(admission, &evidence, delay, refusal)? {
                 Next::Done(()) if self.awaits_replay(&evidence, last_absence) => Next::Listen,
                 Next::Done(()) => Next::Done(Boot::New { id, cluster: cluster.clone() }),
                 Next::Listen => Next::Listen,

@@ -1,4 +1,4 @@
-//! The levels at which servers found a cluster (L11). Members that are capped at 0.0 stand in for earlier releases.
+//! The levels at which servers bootstrap a cluster (L11). Members that are capped at 0.0 stand in for earlier releases.
 
 use crate::util::{EX_CONFIG, SOON, joiner, put_eventually};
 use oarlock_tests::{Cluster, Member, Outcome, eventually, http_get, scenario, server_binary};
