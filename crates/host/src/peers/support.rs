@@ -19,8 +19,8 @@ use super::session::{Announcement, Session};
 impl Endpoint {
     /// Announces changes of the node's term and leader to its peers. Returns which peers support the node, and which
     /// are silent.
-    pub(crate) fn support(&self, standing: &LivenessInput<'_>) -> Liveness {
-        let LivenessInput { term, leader, configuration, .. } = *standing;
+    pub(crate) fn support(&self, input: &LivenessInput<'_>) -> Liveness {
+        let LivenessInput { term, leader, configuration, .. } = *input;
         let mut liveness = Liveness::default();
         for (&member, session) in self.sessions.lock().iter_mut() {
             session.is_voter = configuration.voters().contains(&member);
@@ -55,7 +55,7 @@ impl Endpoint {
             }
         }
 
-        self.leadership.update(standing, &liveness.silent);
+        self.leadership.update(input, &liveness.silent);
         liveness
     }
 

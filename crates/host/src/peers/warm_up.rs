@@ -31,14 +31,14 @@ enum Leadership {
 pub(super) struct AtomicLeadership(AtomicU8);
 
 impl AtomicLeadership {
-    pub(super) fn update(&self, standing: &LivenessInput<'_>, silent: &[u64]) {
+    pub(super) fn update(&self, input: &LivenessInput<'_>, silent: &[u64]) {
         // The outgoing half of a joint configuration is left out, which can only keep a member awake.
-        let voters = standing.configuration.voters();
+        let voters = input.configuration.voters();
         let absent = silent.iter().filter(|id| voters.contains(id)).count();
         let present = voters.len().saturating_sub(absent);
         let lacks_majority = absent > 0 && !quorum::is_majority(present, voters.len());
-        self.set(match standing.leader {
-            0 if lacks_majority && !standing.has_unapplied_change => Leadership::Dormant,
+        self.set(match input.leader {
+            0 if lacks_majority && !input.has_unapplied_change => Leadership::Dormant,
             0 => Leadership::Electing,
             _ => Leadership::Led,
         });

@@ -123,30 +123,29 @@ impl Candidacy {
     pub(super) fn advance(
         &mut self,
         replica: &Arc<Replica>,
-        standing: &LivenessInput<'_>,
+        input: &LivenessInput<'_>,
         silent: &[u64],
     ) -> Decision {
-        let is_new_term =
-            self.term.replace(standing.term).is_some_and(|term| term != standing.term);
+        let is_new_term = self.term.replace(input.term).is_some_and(|term| term != input.term);
         let elections = &replica.scheduler.elections;
         let timing = replica.endpoint.timing();
-        if standing.slow_until.is_some() {
+        if input.slow_until.is_some() {
             let mut until = elections.slow_until.lock();
-            *until = standing.slow_until.max(*until);
+            *until = input.slow_until.max(*until);
         }
 
-        if standing.leader != 0 || standing.has_unapplied_change {
+        if input.leader != 0 || input.has_unapplied_change {
             self.queries = 0;
             self.next = None;
-            self.is_eager &= standing.leader == 0;
+            self.is_eager &= input.leader == 0;
             self.release(replica, true);
             return Decision::Wait;
         }
 
         let own = replica.group.member;
-        let voters = standing.configuration.voters();
+        let voters = input.configuration.voters();
         let is_voter =
-            voters.contains(&own) || standing.configuration.voters_outgoing().contains(&own);
+            voters.contains(&own) || input.configuration.voters_outgoing().contains(&own);
         // A campaign cannot succeed without the incoming voters. One that lacks only the outgoing ones is just lost.
         let is_reached = |&id: &u64| id == own || replica.endpoint.reaches(id);
         let action = if is_voter && quorum::has_majority(voters, is_reached) {
@@ -168,7 +167,7 @@ impl Candidacy {
             }
             None if self.is_eager || voters.len() == 1 => now,
             None => {
-                let rank = campaign_rank(replica, standing, silent);
+                let rank = campaign_rank(replica, input, silent);
                 // A message from a live leader would arrive within two ticks.
                 now + 2 * timing.tick + attempt / 2 * rank as u32
             }
@@ -185,7 +184,7 @@ impl Candidacy {
         if action == ElectionAction::Query {
             self.queries = self.queries.saturating_add(1);
             replica.endpoint.query_removal();
-        } else if !standing.has_callers {
+        } else if !input.has_callers {
             self.has_slot = elections.take(replica, due, now + timeout);
             self.queued = (!self.has_slot).then_some(due);
             if !self.has_slot {
@@ -228,14 +227,14 @@ impl Candidacy {
 }
 
 /// How many voters that are not `silent` campaign before this member. A host that hands over goes last.
-fn campaign_rank(replica: &Replica, standing: &LivenessInput<'_>, silent: &[u64]) -> usize {
+fn campaign_rank(replica: &Replica, input: &LivenessInput<'_>, silent: &[u64]) -> usize {
     let own = replica.group.member;
-    let voters = standing.configuration.voters();
+    let voters = input.configuration.voters();
     let others = voters.iter().copied().filter(|id| *id != own && !silent.contains(id));
     if replica.scheduler.elections.is_draining.load(Relaxed) {
         return others.count();
     }
 
-    let order = |id: u64| (standing.cluster.profile(id).priority(), shuffled(replica.group.id, id));
+    let order = |id: u64| (input.cluster.profile(id).priority(), shuffled(replica.group.id, id));
     others.filter(|id| order(*id) > order(own)).count()
 }

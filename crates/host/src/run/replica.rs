@@ -255,11 +255,11 @@ impl Replica {
         self.wake(Work::Pass);
     }
 
-    fn liveness(self: &Arc<Self>, standing: &LivenessInput<'_>) -> Liveness {
-        let mut liveness = self.endpoint.support(standing);
-        let decision = self.candidacy.lock().advance(self, standing, &liveness.silent);
+    fn liveness(self: &Arc<Self>, input: &LivenessInput<'_>) -> Liveness {
+        let mut liveness = self.endpoint.support(input);
+        let decision = self.candidacy.lock().advance(self, input, &liveness.silent);
         liveness.must_campaign = decision == Decision::Campaign;
-        if due_removal(standing.cluster, self.group.member).is_some() {
+        if due_removal(input.cluster, self.group.member).is_some() {
             self.scheduler.successors.lock().insert(self.group.id);
         }
         liveness
@@ -480,8 +480,8 @@ impl Runtime for NodeRuntime {
         self.endpoint.take_change(&self.endpoint.liveness)
     }
 
-    fn liveness(&self, standing: &LivenessInput<'_>) -> Option<Liveness> {
-        Some(self.replica.upgrade()?.liveness(standing))
+    fn liveness(&self, input: &LivenessInput<'_>) -> Option<Liveness> {
+        Some(self.replica.upgrade()?.liveness(input))
     }
 
     fn append_allowance(&self, follower: u64) -> u64 {

@@ -37,20 +37,20 @@ pub trait Runtime: Send + Sync + 'static {
         Memory::UNLIMITED
     }
 
-    /// For a runtime that watches the hosts of the node's peers: learns the node's standing, and returns what it knows
-    /// of them. The node then campaigns only when it is told to, and sleeps without ticks while it has no work. Make a
-    /// pass whenever the answer would change.
+    /// For a runtime that watches the hosts of the node's peers: takes the node's state as `input`, and returns what
+    /// the runtime knows of those peers. The node then campaigns only when it is told to, and sleeps without ticks
+    /// while it has no work. Make a pass whenever the answer would change.
     ///
     /// It is called before each tick, after a change of the term or the leader, and in each pass of a node that sleeps
     /// or has no leader. A wrong answer can delay or cause an election, and does no other harm. The default returns
     /// `None`: the node ticks, and campaigns by its own timeouts.
-    fn liveness(&self, standing: &LivenessInput<'_>) -> Option<Liveness> {
-        let _ = standing;
+    fn liveness(&self, input: &LivenessInput<'_>) -> Option<Liveness> {
+        let _ = input;
         None
     }
 
     /// Whether [`liveness`](Self::liveness) may answer otherwise than at the last call of this method, for the same
-    /// standing. A node that postpones its ticks while entries keep coming asks this in each pass. Defaults to `true`,
+    /// input. A node that postpones its ticks while entries keep coming asks this in each pass. Defaults to `true`,
     /// which costs a call of `liveness`.
     fn has_liveness_changed(&self) -> bool {
         true

@@ -98,9 +98,9 @@ impl Follow {
         if self.chain == Some(first.prev) {
             self.at = first_frame(next);
             self.header_shown = false;
-            let news = self.show_header(&successor);
+            let event = self.show_header(&successor);
             self.current = Some(successor);
-            return Ok(news);
+            return Ok(event);
         }
 
         let Some(surveyed) = self.segment(self.at.segment())? else { return self.skip_to_oldest() };
@@ -117,10 +117,10 @@ impl Follow {
         surveyed: Surveyed,
         batch: Vec<LinkedRecord>,
     ) -> FollowEvent {
-        let news =
+        let event =
             if self.header_shown { self.show_batch(batch) } else { self.show_header(&surveyed) };
         self.current = Some(surveyed);
-        news
+        event
     }
 
     fn show_header(&mut self, surveyed: &Surveyed) -> FollowEvent {

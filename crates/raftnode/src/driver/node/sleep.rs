@@ -39,7 +39,7 @@ impl Node {
 
         let vitals = self.core.vitals();
         let core = &mut self.core;
-        let standing = LivenessInput {
+        let input = LivenessInput {
             term: vitals.term,
             leader: if core.is_participating() { vitals.leader } else { 0 },
             cluster: core.cluster(),
@@ -48,7 +48,7 @@ impl Node {
             has_callers: self.waiters.bytes() > 0 || !self.callers.reads.is_empty(),
             slow_until: self.disks.slow_until,
         };
-        let Some(liveness) = self.shared.runtime.liveness(&standing) else {
+        let Some(liveness) = self.shared.runtime.liveness(&input) else {
             return Activity::NeedsTicks;
         };
 

@@ -54,8 +54,8 @@ pub(crate) fn dump(flags: &DumpFlags) -> Result<(), Failure> {
 fn follow(dir: &Path, printer: &mut Printer<impl Write>) -> Result<(), Failure> {
     let mut follow = Options::new().follow(dir).map_err(|error| fault::log(&error, dir))?;
     loop {
-        let news = follow.poll().map_err(|error| fault::log(&error, dir))?;
-        let printed = match news {
+        let event = follow.poll().map_err(|error| fault::log(&error, dir))?;
+        let printed = match event {
             FollowEvent::Nothing => {
                 let flushed = printer.out.flush();
                 thread::sleep(POLL);
