@@ -163,7 +163,7 @@ pub enum QueryError {
     /// A URL is invalid, or the list is empty.
     #[error("{0}")]
     Url(#[source] PeerError),
-    /// The question is longer than 32 KiB.
+    /// The query is longer than 32 KiB.
     #[error("a question of {len} bytes is too long, {limit} are allowed")]
     TooLong {
         /// The length of kind and payload, in bytes.

@@ -10,7 +10,7 @@ use oarlock_membership::{Cluster, Member};
 
 /// Election timeouts without a leader after which the member asks the others: by then an ordinary election has ended.
 const LEADERLESS_TIMEOUTS: u32 = 2;
-/// The pause between two rounds of questions.
+/// The pause between two rounds of queries.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// When to ask the other members for peers that this one does not know.

@@ -284,7 +284,10 @@ fn a_probe_takes_its_entries_along_once() {
             slow.tick();
         }
         let sent = slow.bytes();
-        assert!((1..=1_400).contains(&sent), "seed {seed}: {sent} bytes to ask one question");
+        assert!(
+            (1..=1_400).contains(&sent),
+            "seed {seed}: {sent} bytes for one probe and the empty appends after it"
+        );
 
         if lost {
             slow.lane.clear();
@@ -312,14 +315,14 @@ fn many_late_answers_repeat_a_lost_probe_once() {
 
     assert!(
         empty_appends > 1 && slow.bytes() == 0,
-        "{empty_appends} questions, {} bytes",
+        "{empty_appends} empty appends, {} bytes",
         slow.bytes()
     );
 
     for _ in 0..empty_appends {
         assert!(slow.arrive());
         let full = slow.lane.iter().filter(|message| !message.entries.is_empty()).count();
-        assert_eq!(full, 1, "the probe was repeated for each question");
+        assert_eq!(full, 1, "the probe was repeated for each empty append");
     }
     slow.catches_up_within(1);
 }

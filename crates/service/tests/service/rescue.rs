@@ -137,7 +137,7 @@ fn a_peer_that_asks_during_the_replay_does_not_take_a_removed_id() {
 mod slow {
     use serde::{Deserialize, Serialize};
 
-    /// The same service, with a replay that lasts for several of a joiner's questions.
+    /// The same service, with a replay that lasts for several of a joiner's queries.
     #[derive(Clone, Default, Serialize, Deserialize)]
     #[serde(transparent)]
     pub(super) struct Tally(super::Tally);

@@ -10,7 +10,7 @@ use oarlock_service::{Error, Node, Setup};
 
 use crate::support::{BOUND, Sites, Tally, demote, fails, impatient, started, total, wait_for};
 
-/// Long enough for several rounds of questions, in which a start that must fail could succeed.
+/// Long enough for several rounds of queries, in which a start that must fail could succeed.
 pub(crate) fn brief(setup: Setup<Tally>) -> Setup<Tally> {
     setup.raftnode(|node| node.join_timeout(Duration::from_millis(700)))
 }

@@ -18,14 +18,14 @@ use crate::{PeerError, QUERY_MEMBERS, QueryError};
 
 /// An answer is a head of at most 1 MiB.
 const ANSWER_LIMITS: FrameLimits = FrameLimits { body: 1 << 20, payloads: 0 };
-/// The limit for a question, in bytes.
-const MAX_QUESTION: usize = 32 << 10;
+/// The limit for a query's kind and payload together.
+const MAX_QUERY_BYTES: usize = 32 << 10;
 
 /// Sends a query to one URL after the other, until one answers. `timeout` limits the total time. Blocks the calling
 /// thread. URLs that begin with `https` need the certificates in `options`.
 ///
-/// [`Handler::query`](crate::Handler::query) of the other side answers. Question (at most 32 KiB) and answer (at most 1
-/// MiB) are opaque to the transport. The identity of neither side is proven.
+/// [`Handler::query`](crate::Handler::query) of the other side answers. The query (at most 32 KiB) and its answer (at
+/// most 1 MiB) are opaque to the transport. The identity of neither side is proven.
 ///
 /// # Errors
 /// No URL answered. The error is that of the last one.
@@ -37,8 +37,8 @@ pub fn query(
     timeout: Duration,
 ) -> Result<Bytes, QueryError> {
     let len = kind.len() + payload.len();
-    if len > MAX_QUESTION {
-        return Err(QueryError::TooLong { len, limit: MAX_QUESTION });
+    if len > MAX_QUERY_BYTES {
+        return Err(QueryError::TooLong { len, limit: MAX_QUERY_BYTES });
     }
 
     let end = Instant::now() + timeout.min(LONGEST);

@@ -59,7 +59,7 @@ fn echo(options: TcpOptions) -> (TcpTransport, Arc<Echo>) {
 }
 
 #[test]
-fn the_largest_question_arrives_and_the_first_answer_counts() {
+fn the_largest_query_arrives_and_the_first_answer_counts() {
     let (one, _) = echo(TcpOptions::new());
     let payload = Bytes::from(vec![7; (32 << 10) - "echo".len()]);
     let answer =

@@ -584,7 +584,7 @@ fn peers_need_ids_and_urls() {
 }
 
 #[test]
-fn questions_are_answered_without_an_id() {
+fn queries_are_answered_without_an_id() {
     let (one, first) = member(1, options());
     let urls = [url(&one)];
     assert_matches!(

@@ -4,7 +4,7 @@
 //! instead of letting it wait for ever (M14).
 //!
 //! A sole member that may have bootstrapped a duplicate cluster asks the other cluster's voters (M9). A read index from
-//! one of them would also prove a running majority, but earlier releases already answer this question.
+//! one of them would also prove a running majority, but earlier releases already answer the query for the members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ use super::NodeState;
 use crate::driver::inbox::input::Control;
 use crate::log;
 
-/// The pause between two rounds of questions, at first and at most.
+/// The pause between two rounds of queries, at first and at most.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 /// The most members of another cluster that a sole founder asks, each on a thread. Any process can claim one.
 const MAX_UNLISTED: usize = 16;

@@ -38,7 +38,7 @@ impl Evidence {
         self.answers.remove(&machine);
     }
 
-    /// Whether a machine has run from the beginning, or long enough for another round of questions.
+    /// Whether a machine has run from the beginning, or long enough for another round of queries.
     fn could_ask(&self, machine: usize, now: u64) -> bool {
         let since = self.running.get(&machine);
         since.is_some_and(|&since| since == self.begun || now - since > LONGEST_DIAL_PAUSE)

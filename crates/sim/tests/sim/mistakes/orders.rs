@@ -33,7 +33,7 @@ impl World {
         self.start(at);
     }
 
-    /// Runs `oarlock rescue`, and then the server. A program of the library rescues without questions instead.
+    /// Runs `oarlock rescue`, and then the server. A program of the library rescues without queries instead.
     pub(super) fn rescue_unchecked(&mut self, at: usize) {
         if self.kind == Kind::Library {
             return self.order_rescue(at, unchecked());
