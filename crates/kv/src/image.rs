@@ -57,7 +57,7 @@ pub use read::ImageError;
 pub(crate) use write::Image;
 
 const MAGIC: &[u8; 6] = b"OARLKV";
-const LATEST: u16 = 1;
+const NO_HISTORY: u16 = 1;
 const HISTORY: u16 = 2;
 const CHANGED_RANGES: u16 = 3;
 const USERS: u16 = 4;

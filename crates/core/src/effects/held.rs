@@ -136,12 +136,12 @@ mod tests {
 
     #[test]
     fn only_the_newest_accepting_answer_per_member_and_term_leaves() {
-        use MessageType::{MsgAppendResponse as Response, MsgHeartbeatResponse as Beat};
+        use MessageType::{MsgAppendResponse as Response, MsgHeartbeatResponse};
         let messages = vec![
             message(Response, 1, 2, 5, false),
             message(Response, 2, 2, 5, false),
             message(Response, 1, 2, 6, true),
-            message(Beat, 1, 2, 0, false),
+            message(MsgHeartbeatResponse, 1, 2, 0, false),
             message(Response, 1, 2, 7, false),
             message(Response, 1, 3, 7, false),
         ];

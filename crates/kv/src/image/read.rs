@@ -6,7 +6,7 @@ use bytes::Bytes;
 use oarlock_auth::Users;
 
 use super::{
-    CHANGED_RANGES, CHECKPOINTS, HISTORY, LATEST, MAGIC, MAX_REVISION, USERS, input::Input, tag,
+    CHANGED_RANGES, CHECKPOINTS, HISTORY, MAGIC, MAX_REVISION, NO_HISTORY, USERS, input::Input, tag,
 };
 use crate::{
     LeaseClock, Level, Store,
@@ -72,7 +72,7 @@ impl Store {
         }
         let format = u16::from_le_bytes(input.array()?);
         let level = match format {
-            LATEST => Level::NoHistory,
+            NO_HISTORY => Level::NoHistory,
             HISTORY => Level::History,
             CHANGED_RANGES => Level::ChangedRanges,
             USERS => Level::Users,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use oarlock_auth::Users;
 use rpds::RedBlackTreeMapSync;
 
-use super::{CHANGED_RANGES, CHECKPOINTS, HISTORY, LATEST, MAGIC, MAX_LEN, USERS, tag};
+use super::{CHANGED_RANGES, CHECKPOINTS, HISTORY, MAGIC, MAX_LEN, NO_HISTORY, USERS, tag};
 use crate::{
     LeaseClock, Level, Store,
     store::{alarm::Alarms, changed_ranges::ChangedRanges, lease::StoredLease},
@@ -128,7 +128,7 @@ impl Image {
 
     fn header(&self, out: &mut Vec<u8>) {
         let format = match self.level {
-            Level::NoHistory => LATEST,
+            Level::NoHistory => NO_HISTORY,
             Level::History => HISTORY,
             Level::ChangedRanges => CHANGED_RANGES,
             Level::Users => USERS,

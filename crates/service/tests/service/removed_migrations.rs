@@ -64,7 +64,7 @@ fn the_warning_of_a_skipped_migration_goes_by_the_version_in_force() {
         let (released, warnings) = deposit::<42>(other.at(0).found(&other.urls));
         assert_eq!(warnings, SKIPPED, "V12: the program's own snapshot");
         wait_for("the level upgrade", || (released.handle().levels().machine == 42).then_some(()));
-        released.propose(7).wait().expect("the commit of the rise is written with it");
+        released.propose(7).wait().expect("the commit of the level upgrade is written with it");
         drop(released);
         let warnings = deposit::<42>(other.at(0).found(&other.urls)).1;
         assert_eq!(warnings, NONE, "the snapshot is old, but the upgrade is over");

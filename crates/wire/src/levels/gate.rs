@@ -215,7 +215,7 @@ mod tests {
     fn what_a_peer_cannot_read_is_not_sent_over_an_older_connection() {
         let mut gate = LevelGate::new(TWO, LevelUpgrades::default());
         gate.admit(2, 5, Levels::ZERO).expect("nothing is asked for");
-        gate.admit(2, 4, TWO).expect("an earlier life, judged late");
+        gate.admit(2, 4, TWO).expect("an earlier incarnation, judged late");
         gate.admit(3, 1, ONE).expect("nothing is asked for");
         let mut level_upgrades = LevelUpgrades::default();
         level_upgrades.begin(7, ONE);

@@ -188,9 +188,9 @@ pub(crate) fn child(task: &str, args: &Args) -> Result<()> {
         let HostStatus { groups, leading, passes, rows_sent, .. } = host.host.status();
         let each = |count: f64| digits(count / groups as f64);
         let cpu = machine::processor_time(std::process::id())? / 1e3;
-        let [passes, rows, cpu] = [passes as f64, rows_sent as f64, cpu].map(each);
+        let [passes, messages, cpu] = [passes as f64, rows_sent as f64, cpu].map(each);
         println!(
-            "host {id}, which leads {leading}: so far {passes} passes, {rows} rows and {cpu} us for each group"
+            "host {id}, which leads {leading}: so far {passes} passes, {messages} messages and {cpu} us for each group"
         );
     }
     Ok(())

@@ -108,16 +108,16 @@ fn to_raft(change: &ChangeEntry) -> ConfChangeV2 {
 fn a_founder_alone_elects_itself_and_does_so_again() {
     on_every_store(|place| {
         let mut recovered = place.bootstrap(1);
-        for life in 1..4 {
+        for incarnation in 1..4 {
             let reader = place.open().0.reader();
             let mut node = PlainNode::begin(&recovered, reader);
-            assert!(node.run(place, MAX_TICKS), "life {life}");
-            assert_eq!(node.raw.raft.term, 1 + life, "each election is a new term");
+            assert!(node.run(place, MAX_TICKS), "incarnation {incarnation}");
+            assert_eq!(node.raw.raft.term, 1 + incarnation, "each election is a new term");
             assert_eq!(node.cluster.voters().count(), 1);
             let _ = node.raw.propose(vec![], oarlock_wire::Payload::Empty.encode().to_vec());
             drop(node);
             place.crash();
-            recovered = place.boot(&Boot::Restart).expect("it was a good life");
+            recovered = place.boot(&Boot::Restart).expect("it restarts");
         }
     });
 }

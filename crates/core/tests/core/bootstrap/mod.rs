@@ -67,7 +67,7 @@ fn joining_writes_only_whose_log_it_is() {
 }
 
 #[test]
-fn each_start_is_a_new_life_of_the_same_directory_id() {
+fn each_start_is_a_new_incarnation_of_the_same_directory_id() {
     on_every_store(|place| {
         let first = place.bootstrap(1);
         for incarnation in 2..6 {
@@ -117,7 +117,10 @@ fn a_crash_at_any_step_of_a_boot_leaves_a_log_that_boots() {
             place.reboot(loss);
             let third = place.boot(&Boot::Restart);
             let third = third.unwrap_or_else(|error| panic!("cut {cut}, loss {loss}: {error}"));
-            assert!(third.incarnation > before, "cut {cut}, loss {loss}: a life was used twice");
+            assert!(
+                third.incarnation > before,
+                "cut {cut}, loss {loss}: an incarnation was used twice"
+            );
             assert!(second.is_none_or(|second| second.incarnation < third.incarnation));
             assert_eq!(
                 (third.last_index, third.hard_state.commit),

@@ -22,7 +22,7 @@ fn image(machine: &mut KvMachine) -> Vec<u8> {
 
 /// One member applies the whole log. Others begin with a snapshot of the first, before and after the level upgrade.
 #[test]
-fn members_agree_whether_they_rose_with_the_log_or_with_a_snapshot() {
+fn members_agree_whether_they_were_upgraded_with_the_log_or_with_a_snapshot() {
     let mut first = KvMachine::default();
     let mut others = Vec::new();
 

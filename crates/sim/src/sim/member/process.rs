@@ -129,7 +129,7 @@ impl<M: StateMachine> Process for SimProcess<M> {
                 });
                 process.profile = features.are_on.then(|| draw_profile(&mut features.random));
             }
-            Activity::Polling => node.update_pressure(),
+            Activity::Polling => node.update_backpressure(),
             Activity::Idle => {
                 if features.are_on {
                     let applied_term = node.applied().term;
@@ -246,15 +246,15 @@ impl<M: StateMachine> Node<M> {
     }
 
     /// Back-pressure as the node thread has it, with limits that a simulated member often meets.
-    fn update_pressure(&mut self) {
+    fn update_backpressure(&mut self) {
         let is_full = self.jobs.len() > MOST_UNAPPLIED;
-        let pressure = if is_full && self.core.vitals().role == Role::Leader {
+        let backpressure = if is_full && self.core.vitals().role == Role::Leader {
             Some(Busy::ApplyLag)
         } else if self.unreported().count() > MOST_UNSYNCED {
             Some(Busy::Unsynced)
         } else {
             None
         };
-        self.core.set_backpressure(pressure);
+        self.core.set_backpressure(backpressure);
     }
 }

@@ -54,7 +54,7 @@ const EXPECTED: [&str; 16] = [
     "joins after a rescue",
     "gets an old disk",
     "swaps its disk",
-    "loses power during the rise",
+    "loses power during the level upgrade",
     "is greeted during its replay",
     "refuses the hello of another history",
     "gives way",

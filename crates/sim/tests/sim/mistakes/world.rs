@@ -289,7 +289,7 @@ impl World {
             && self.cuts_upgrades
             && self.random.one_in(40)
         {
-            self.note(at, "loses power during the rise");
+            self.note(at, "loses power during the level upgrade");
             return self.stop(at);
         }
         if writes && !self.random.one_in(4) {

@@ -35,16 +35,16 @@ fn what_is_too_old_to_tell_has_no_effect() {
 }
 
 #[test]
-fn a_new_life_replaces_the_old_one() {
+fn a_new_incarnation_replaces_the_old_one() {
     let mut window = Window::new();
     assert_eq!(window.accept(id(1, 1, 7)), Verdict::First);
-    assert_eq!(window.accept(id(1, 2, 7)), Verdict::First, "another life, another count");
+    assert_eq!(window.accept(id(1, 2, 7)), Verdict::First, "another incarnation, another count");
     assert_eq!(window.accept(id(1, 1, 8)), Verdict::Stale, "sent before its proposer died");
     assert_eq!(window.accept(id(1, 2, 7)), Verdict::Duplicate);
 }
 
 #[test]
-fn a_removed_origin_is_closed_until_its_next_life() {
+fn a_removed_origin_is_closed_until_its_next_incarnation() {
     let mut window = Window::new();
     window.accept(id(1, 3, 7));
     let open = window.encode().len();
@@ -55,7 +55,11 @@ fn a_removed_origin_is_closed_until_its_next_life() {
     assert_eq!(window.accept(id(1, 3, 8)), Verdict::Stale);
     assert_eq!(window.accept(id(1, 2, 8)), Verdict::Stale);
     assert_eq!(Window::decode(&window.encode()), Ok(window.clone()));
-    assert_eq!(window.accept(id(1, 4, 1)), Verdict::First, "a rescued member lives again");
+    assert_eq!(
+        window.accept(id(1, 4, 1)),
+        Verdict::First,
+        "a rescued member has a new incarnation"
+    );
 }
 
 #[test]

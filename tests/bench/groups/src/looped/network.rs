@@ -1,4 +1,4 @@
-//! Messages in bundles: one for each round, peer and lane, with rows of group and message.
+//! Messages in bundles: one for each round, peer and lane, in which each message follows the id of its group.
 
 use std::{
     io::Read,
@@ -93,13 +93,13 @@ impl Inboxes {
 
     fn deliver(&self, bundle: &Bytes) -> ProtobufResult<()> {
         let mut input = CodedInputStream::from_carllerche_bytes(bundle); // entries share the bundle's bytes
-        let mut rows = vec![Vec::new(); self.0.len()];
+        let mut batches = vec![Vec::new(); self.0.len()];
         while !input.eof()? {
             let group = input.read_raw_varint64()?;
-            rows[self.number(group)].push((group, input.read_message()?));
+            batches[self.number(group)].push((group, input.read_message()?));
         }
-        for (inbox, rows) in self.0.iter().zip(rows).filter(|(_, rows)| !rows.is_empty()) {
-            let _ = inbox.send(Event::Messages(rows)); // a thread that has ended needs nothing
+        for (inbox, batch) in self.0.iter().zip(batches).filter(|(_, batch)| !batch.is_empty()) {
+            let _ = inbox.send(Event::Messages(batch)); // a thread that has ended needs nothing
         }
         Ok(())
     }

@@ -167,8 +167,8 @@ impl RaftThread {
                 group.waiting.push(Entry { data, ..Entry::default() });
                 group.callers.push(caller);
             }
-            Event::Messages(rows) => {
-                for (group, message) in rows {
+            Event::Messages(messages) => {
+                for (group, message) in messages {
                     let _ = self.touch(group)?.raw.step(message); // as if it were lost
                 }
             }
