@@ -238,7 +238,7 @@ impl Journal {
     }
 
     /// The journal entries from which [`add`](Self::add) rebuilds this journal. Replaying them on top of the existing
-    /// journal entries is harmless.
+    /// ones is harmless.
     pub(crate) fn journal_entries(&self) -> Vec<JournalEntry> {
         let mut journal_entries = Vec::new();
         for (&(cluster, group), &index) in &self.inherited {

@@ -304,8 +304,8 @@ impl SnapshotHead {
         Ok((Self::decode(head.into())?, has_content))
     }
 
-    /// The cluster's limit of learners. `None` for the snapshot of a bootstrapping from a backup, which is written
-    /// before the owner can set the limit.
+    /// The cluster's limit of learners. `None` for the snapshot of a bootstrap from a backup, which is written before
+    /// the owner can set the limit.
     #[doc(hidden)]
     #[must_use]
     pub fn max_learners(&self) -> Option<u64> {

@@ -173,7 +173,7 @@ impl Intent {
         cluster.members().any(|member| self.is_at(member))
     }
 
-    /// Adds other members' URLs to those that are `known`. The limit lets checks end, whatever the answers name.
+    /// Adds other members' URLs to those that are `known`. The limit lets the queries end, whatever the answers name.
     pub(super) fn learn<'a>(
         &self,
         known: &mut Vec<String>,

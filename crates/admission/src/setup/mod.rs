@@ -2,7 +2,7 @@
 //!
 //! A program states its [`Intent`]. A [`Start`] inspects the directory, lets the pure function in `plan.rs` choose the
 //! next step, and carries that out, until the member can run or is refused. The [`JoinHandler`] of a running member
-//! answers its checks. The server, `NodeSetup` and the simulation of mistakes all run this code.
+//! answers its queries. The server, `NodeSetup` and the simulation of mistakes all run this code.
 
 pub use oarlock_core::driver::handshake::supported_levels;
 

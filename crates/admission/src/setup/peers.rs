@@ -46,7 +46,7 @@ impl Asker<'_> {
 }
 
 impl StartingMember<'_> {
-    /// Rounds of checks to the listed members, which take `default` unless the program has set a timeout.
+    /// Rounds of queries to the listed members, which take `default` unless the program has set a timeout.
     pub(super) fn rounds(&self, default: Duration) -> Rounds<'_> {
         let mut rounds = Rounds::new(self.asker, self.port, self.intent.timeout.unwrap_or(default));
         rounds.urls = self.intent.others();

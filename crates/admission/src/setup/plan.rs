@@ -30,9 +30,10 @@ use crate::markers::Confirmation;
 pub(super) enum Step {
     /// Opens the log, if there is one.
     OpenLog,
-    /// Makes all checks that need no peer. It precedes every check that can change the cluster (M23).
+    /// Makes all checks that need no peer. It precedes every [`StartCheck`] that can change the cluster (M23).
     CheckLocally,
-    /// Asks the peers, again and again if necessary, until their answers decide the check or its time has passed.
+    /// Asks the peers, again and again if necessary, until their answers decide the [`StartCheck`] or its time
+    /// has passed.
     Ask(StartCheck),
     /// Changes a marker file.
     Mark(Marker),

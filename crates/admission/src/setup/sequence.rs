@@ -180,7 +180,7 @@ impl<'a, P: Program> Start<'a, P> {
         plan::next(&self.member.intent, &self.directory, &self.progress)
     }
 
-    /// The plan then chooses the interrupted check again. A repair begins anew with its confirmation.
+    /// The plan then chooses the interrupted [`StartCheck`] again. A repair begins anew with its confirmation.
     fn take_spelling(&mut self, members: MemberList) {
         log::info!(target: LOG_TARGET, "the cluster spells the listed members as {members:?}");
         self.member.intent.set_members(members);
@@ -276,7 +276,7 @@ impl<'a, P: Program> Start<'a, P> {
 
     fn check_survivor(&mut self, rescue: Rescue) -> Result<(), SetupError> {
         let survivor = match Survivor::read(self.log.as_ref().expect(IN_ORDER), &self.disk) {
-            // Only the checks need the members, and the rescue may discard the entry that is at fault.
+            // Only the queries need the members, and the rescue may discard the entry that is at fault.
             Ok(_) | Err(SetupError::Replay { .. }) if !rescue.asks => return Ok(()),
             read => read?,
         };
@@ -536,7 +536,7 @@ impl<'a, P: Program> Start<'a, P> {
             }
             Cause::Program(_) if is_removed => self.unrepaired(None),
             cause => {
-                // The checks log the damage, and none has been asked yet.
+                // The steps that ask the peers log the damage, and none of them has run yet.
                 if is_local_check && let Some(damage) = &self.damage {
                     log::error!(target: LOG_TARGET, "{}", damage.text);
                 }

@@ -13,11 +13,11 @@ use crate::support::sim::{Sim, founders};
 
 const LEVELS: Levels = Levels::new(5, 0);
 
-/// Three members of which the first leads, and has appended a history id if it `level_upgrades`.
-fn cluster(level_upgrades: bool) -> Sim {
+/// Three members of which the first leads. With `upgrades_levels`, the leader has appended a history id.
+fn cluster(upgrades_levels: bool) -> Sim {
     let mut sim = Sim::new_with(3, 1, |config| config.max_levels(LEVELS));
     sim.elect(1);
-    assert!(!level_upgrades || sim.core(1).handle_level_upgrade(LEVELS));
+    assert!(!upgrades_levels || sim.core(1).handle_level_upgrade(LEVELS));
     sim
 }
 
@@ -26,9 +26,9 @@ fn a_member_takes_no_entry_of_another_history() {
     for (does_sender_upgrade, does_receiver_upgrade) in [(true, true), (true, false), (false, true)]
     {
         let [mut sender, mut receiver] =
-            [does_sender_upgrade, does_receiver_upgrade].map(|level_upgrades| {
-                let mut sim = cluster(level_upgrades);
-                for _ in 0..2 - u8::from(level_upgrades) {
+            [does_sender_upgrade, does_receiver_upgrade].map(|upgrades_levels| {
+                let mut sim = cluster(upgrades_levels);
+                for _ in 0..2 - u8::from(upgrades_levels) {
                     _ = sim.propose(1, "own");
                 }
                 sim.run_heartbeats();

@@ -148,7 +148,7 @@ impl<M: Machines> Groups<M> {
         let kind = LifecycleKind::Delete;
         let hosts = self.former_hosts(group, history);
         for &host in linked.iter().chain([&own]).filter(|host| !order.is_confirmed_by(**host)) {
-            let lifecycle = LifecycleMessage {
+            let message = LifecycleMessage {
                 kind,
                 group,
                 cluster,
@@ -156,7 +156,7 @@ impl<M: Machines> Groups<M> {
                 from: own.into(),
                 to: host.into(),
             };
-            self.deliver_attached(lifecycle, Attachments { proof: None, hosts: hosts.clone() });
+            self.deliver_attached(message, Attachments { proof: None, hosts: hosts.clone() });
         }
     }
 
@@ -232,56 +232,56 @@ impl<M: Machines> Groups<M> {
     }
 
     /// Sends a lifecycle message, or handles it directly if it is addressed to this host.
-    pub(super) fn deliver_lifecycle(self: &Arc<Self>, lifecycle: LifecycleMessage) {
-        self.deliver_attached(lifecycle, Attachments::default());
+    pub(super) fn deliver_lifecycle(self: &Arc<Self>, message: LifecycleMessage) {
+        self.deliver_attached(message, Attachments::default());
     }
 
-    fn deliver_attached(self: &Arc<Self>, lifecycle: LifecycleMessage, attachments: Attachments) {
-        if host_of(lifecycle.to) == self.engine.guard.host {
-            self.take_lifecycle(lifecycle, attachments);
+    fn deliver_attached(self: &Arc<Self>, message: LifecycleMessage, attachments: Attachments) {
+        if host_of(message.to) == self.engine.guard.host {
+            self.take_lifecycle(message, attachments);
         } else {
-            self.engine.links.send_attached(lifecycle, attachments);
+            self.engine.links.send_attached(message, attachments);
         }
     }
 
     pub(super) fn take_lifecycle_messages(self: &Arc<Self>) {
         let lifecycle_messages = std::mem::take(&mut *self.engine.router.lifecycle_messages.lock());
         let _delay = (!lifecycle_messages.is_empty()).then(|| self.engine.links.delay_flush());
-        for (lifecycle, attachments) in lifecycle_messages {
-            self.take_lifecycle(lifecycle, attachments);
+        for (message, attachments) in lifecycle_messages {
+            self.take_lifecycle(message, attachments);
         }
     }
 
     fn take_lifecycle(
         self: &Arc<Self>,
-        lifecycle: LifecycleMessage,
+        message: LifecycleMessage,
         Attachments { proof, hosts }: Attachments,
     ) {
         let proof = proof.as_deref();
-        let LifecycleMessage { kind, group, cluster, .. } = lifecycle;
+        let LifecycleMessage { kind, group, cluster, .. } = message;
         if let Some(proof) = proof {
             self.handle_proof(group, cluster, proof);
         }
 
         match kind {
-            LifecycleKind::Query => self.answer_query(lifecycle),
-            LifecycleKind::Delete | LifecycleKind::Deleted => self.queue_deletion(lifecycle, hosts),
+            LifecycleKind::Query => self.answer_query(message),
+            LifecycleKind::Delete | LifecycleKind::Deleted => self.queue_deletion(message, hosts),
             LifecycleKind::Confirmed => {
-                self.deletions.lock().confirm((group, cluster), host_of(lifecycle.from));
+                self.deletions.lock().confirm((group, cluster), host_of(message.from));
             }
-            LifecycleKind::Leaving => self.answer_leaver(lifecycle, proof),
+            LifecycleKind::Leaving => self.answer_leaver(message, proof),
             LifecycleKind::LeavingDeleted => {
-                self.queue_deletion(lifecycle, hosts);
-                self.answer_leaver(lifecycle, proof);
+                self.queue_deletion(message, hosts);
+                self.answer_leaver(message, proof);
             }
             LifecycleKind::Deferred => {
                 if let Some(replica) = self.replica(group) {
-                    replica.endpoint.invite_soon(lifecycle.from);
+                    replica.endpoint.invite_soon(message.from);
                 }
             }
-            LifecycleKind::RivalWon => self.yield_to_rival(lifecycle),
+            LifecycleKind::RivalWon => self.yield_to_rival(message),
             LifecycleKind::Gone | LifecycleKind::Needed | LifecycleKind::NotNeeded => {
-                self.handle_answer(lifecycle);
+                self.handle_answer(message);
             }
             LifecycleKind::Committed => {}
         }
@@ -304,14 +304,13 @@ impl<M: Machines> Groups<M> {
         self.tell_of_destroyed_rival(query);
     }
 
-    fn queue_deletion(self: &Arc<Self>, lifecycle: LifecycleMessage, hosts: Vec<u32>) {
-        if lifecycle.kind != LifecycleKind::Delete
-            && !self.table.read().contains_key(&lifecycle.group)
+    fn queue_deletion(self: &Arc<Self>, message: LifecycleMessage, hosts: Vec<u32>) {
+        if message.kind != LifecycleKind::Delete && !self.table.read().contains_key(&message.group)
         {
             return;
         }
 
-        let needs_job = self.deletions.lock().queue(lifecycle, hosts);
+        let needs_job = self.deletions.lock().queue(message, hosts);
         if needs_job {
             let groups = Arc::clone(self);
             self.engine.jobs.short.push(Box::new(move || groups.record_queued_deletions()));
@@ -336,7 +335,7 @@ impl<M: Machines> Groups<M> {
     ) -> Result<(), Error> {
         let record = &self.engine.guard.record;
         let ids: BTreeSet<u64> =
-            lifecycle_messages.iter().map(|(lifecycle, _)| lifecycle.group).collect();
+            lifecycle_messages.iter().map(|(message, _)| message.group).collect();
         let claims = ids.into_iter().filter_map(|id| self.try_claim(id));
         // Resume any interrupted fork first, or it would create its member after the deletion.
         let claims: BTreeMap<_, _> = claims
@@ -347,8 +346,8 @@ impl<M: Machines> Groups<M> {
         let mut journal_entries = Vec::new();
         let mut leaving = BTreeMap::new();
         let mut recorded = Vec::new();
-        for (lifecycle, hosts) in lifecycle_messages {
-            let LifecycleMessage { kind, group, cluster, history, .. } = *lifecycle;
+        for (message, hosts) in lifecycle_messages {
+            let LifecycleMessage { kind, group, cluster, history, .. } = *message;
             let Some(claim) = claims.get(&group) else { continue };
             let member =
                 self.table.read().get(&group).map(|entry| (entry.group, entry.is_removing()));
@@ -373,13 +372,13 @@ impl<M: Machines> Groups<M> {
                 journal_entries.extend(record.journal().with_former_hosts(deletion, hosts));
             }
             if kind == LifecycleKind::Delete
-                && host_of(lifecycle.from) == self.engine.guard.host
+                && host_of(message.from) == self.engine.guard.host
                 && !record.journal().undelivered.contains_key(&(group, cluster))
             {
                 journal_entries.push(Kind::Undelivered(true).about(group, cluster));
             }
             if kind == LifecycleKind::Delete {
-                recorded.push(*lifecycle);
+                recorded.push(*message);
             }
         }
 
@@ -389,8 +388,8 @@ impl<M: Machines> Groups<M> {
         }
 
         let _delay = self.engine.links.delay_flush();
-        for lifecycle in recorded {
-            self.deliver_lifecycle(lifecycle.answer(LifecycleKind::Confirmed));
+        for message in recorded {
+            self.deliver_lifecycle(message.answer(LifecycleKind::Confirmed));
         }
         Ok(())
     }

@@ -55,11 +55,11 @@ fn is_unborn(members: &[u8], member: u64) -> bool {
 }
 
 /// Whether `node` is the member that a `RivalWon` lifecycle message addresses, and has committed nothing.
-fn is_losing_rival<R: Send + 'static>(node: &NodeHandle<R>, lifecycle: LifecycleMessage) -> bool {
+fn is_losing_rival<R: Send + 'static>(node: &NodeHandle<R>, message: LifecycleMessage) -> bool {
     let own = node.cluster();
-    node.id() == lifecycle.to
-        && own.id() == lifecycle.cluster
-        && is_of_history(own.history(), lifecycle.history)
+    node.id() == message.to
+        && own.id() == message.cluster
+        && is_of_history(own.history(), message.history)
         && !has_committed(node)
 }
 
@@ -165,10 +165,10 @@ impl<M: Machines> Groups<M> {
     }
 
     /// Removes the local member of a child that has elected a leader under its other id (H14).
-    pub(super) fn yield_to_rival(self: &Arc<Self>, lifecycle: LifecycleMessage) {
-        let group = lifecycle.group;
+    pub(super) fn yield_to_rival(self: &Arc<Self>, message: LifecycleMessage) {
+        let group = message.group;
         self.in_job(group, move |claim| {
-            if !claim.groups.started_node(group).is_ok_and(|node| is_losing_rival(&node, lifecycle)) {
+            if !claim.groups.started_node(group).is_ok_and(|node| is_losing_rival(&node, message)) {
                 return;
             }
             if let Err(error) = claim.begin_removal() {

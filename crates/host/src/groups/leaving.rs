@@ -46,16 +46,16 @@ fn may_start_again(error: &Error) -> bool {
     }
 }
 
-/// Whether `entry` is the member that a leaving peer's `lifecycle` asks about.
-fn is_addressed<R>(entry: &Entry<R>, lifecycle: LifecycleMessage, asks_any_member: bool) -> bool {
-    if entry.group.member != lifecycle.to && !asks_any_member {
+/// Whether `entry` is the member that a leaving peer's `message` asks about.
+fn is_addressed<R>(entry: &Entry<R>, message: LifecycleMessage, asks_any_member: bool) -> bool {
+    if entry.group.member != message.to && !asks_any_member {
         return false;
     }
     match &entry.state {
         State::Started { replica, .. } => {
             // If a group was bootstrapped twice, both histories use the same member ids (H12).
-            replica.endpoint.cluster_id() == lifecycle.cluster
-                && (lifecycle.history == 0 || [0, lifecycle.history].contains(&replica.history()))
+            replica.endpoint.cluster_id() == message.cluster
+                && (message.history == 0 || [0, message.history].contains(&replica.history()))
                 && !(asks_any_member && replica.log.last_index() == 0)
         }
         State::Down(_) => true,
@@ -326,9 +326,9 @@ impl<M: Machines> Groups<M> {
             if deleted.is_some() { LifecycleKind::LeavingDeleted } else { LifecycleKind::Leaving };
         // The group may have got its history id after the deletion was recorded.
         let history = if proof.history == 0 { deleted.unwrap_or(0) } else { proof.history };
-        let lifecycle = LifecycleMessage { kind, group, cluster, history, from, to: from };
+        let message = LifecycleMessage { kind, group, cluster, history, from, to: from };
         if deleted == Some(0) && history != 0 {
-            self.deliver_lifecycle(LifecycleMessage { kind: LifecycleKind::Deleted, ..lifecycle });
+            self.deliver_lifecycle(LifecycleMessage { kind: LifecycleKind::Deleted, ..message });
         }
 
         let mut peers = self.awaited_voters(&node, &replica);
@@ -344,7 +344,7 @@ impl<M: Machines> Groups<M> {
         for to in peers.into_iter().filter(|id| *id != from) {
             self.engine
                 .links
-                .send_lifecycle_with(LifecycleMessage { to, ..lifecycle }, Some(proof.clone()));
+                .send_lifecycle_with(LifecycleMessage { to, ..message }, Some(proof.clone()));
         }
         if let Some(leaver) = self.leavers.write().get_mut(group) {
             leaver.note_query();
@@ -352,14 +352,14 @@ impl<M: Machines> Groups<M> {
     }
 
     /// Answers a member that is about to leave, and has sent this proof.
-    pub(super) fn answer_leaver(&self, lifecycle: LifecycleMessage, proof: Option<&Proof>) {
-        let LifecycleMessage { group, cluster, .. } = lifecycle;
+    pub(super) fn answer_leaver(&self, message: LifecycleMessage, proof: Option<&Proof>) {
+        let LifecycleMessage { group, cluster, .. } = message;
         let asks_any_member = proof.is_some_and(|proof| proof.end().0 == 0);
         let is_here = self
             .table
             .read()
             .get(&group)
-            .is_some_and(|entry| is_addressed(entry, lifecycle, asks_any_member));
+            .is_some_and(|entry| is_addressed(entry, message, asks_any_member));
         if !is_here {
             let journal = self.engine.guard.record.journal();
             let left =
@@ -368,10 +368,10 @@ impl<M: Machines> Groups<M> {
             return self
                 .engine
                 .links
-                .send_lifecycle_with(lifecycle.answer(LifecycleKind::Gone), left);
+                .send_lifecycle_with(message.answer(LifecycleKind::Gone), left);
         }
 
-        self.engine.links.send_lifecycle(lifecycle.answer(LifecycleKind::NotNeeded));
+        self.engine.links.send_lifecycle(message.answer(LifecycleKind::NotNeeded));
     }
 
     /// Handles a peer's answer to a leaving member. First pass the answer's proof to

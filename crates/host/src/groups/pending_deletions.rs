@@ -37,9 +37,9 @@ pub(super) struct Visit {
 
 impl Deletions {
     /// Queues a deletion to be recorded. Returns `true` if the caller has to start the job that records them.
-    pub(super) fn queue(&mut self, lifecycle: LifecycleMessage, hosts: Vec<u32>) -> bool {
+    pub(super) fn queue(&mut self, message: LifecycleMessage, hosts: Vec<u32>) -> bool {
         if self.unrecorded.len() < MAX_UNRECORDED {
-            self.unrecorded.push((lifecycle, hosts));
+            self.unrecorded.push((message, hosts));
         }
         !std::mem::replace(&mut self.has_job, true)
     }

@@ -66,7 +66,7 @@ impl<M: Machines> Groups<M> {
     pub(super) fn tell_of_split(&self, new: GroupMember, cluster: u64, peer: u64) {
         let proof = self.engine.guard.record.journal().proof_of_split(new.id, cluster);
         if proof.is_some() && peer != 0 {
-            let lifecycle = LifecycleMessage {
+            let message = LifecycleMessage {
                 kind: LifecycleKind::Committed,
                 group: new.id,
                 cluster,
@@ -74,7 +74,7 @@ impl<M: Machines> Groups<M> {
                 from: new.member,
                 to: peer,
             };
-            self.engine.links.send_lifecycle_with(lifecycle, proof);
+            self.engine.links.send_lifecycle_with(message, proof);
         }
     }
 

@@ -183,7 +183,7 @@ impl Endpoint {
         HostMessage { group: self.group, from, to, session, payloads: 0, body: Some(body) }
     }
 
-    /// Sends a control message, which carries none of the node.
+    /// Sends a `body` that the host itself has made, such as a hello, and that is not one of the node's messages.
     pub(super) fn send_message(&self, to: u64, session: u64, body: Body) {
         let message = self.message(to, session, body);
         self.links.push(host_of(to), (Lane::Message, Shed::Normal), &message, Vec::new());

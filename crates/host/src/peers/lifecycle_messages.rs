@@ -1,5 +1,5 @@
-//! Lifecycle messages between hosts, about deletions, leaving members and invitations. They need no session. If a
-//! lifecycle message is lost, it or its request is retried.
+//! Lifecycle messages between hosts, about deletions, leaving members and invitations. They need no session. If one
+//! is lost, it or its request is retried.
 
 use oarlock_host_core::members::{generation_of, host_of};
 use oarlock_host_core::proof::Proof;
@@ -34,16 +34,15 @@ pub(crate) enum LifecycleKind {
     /// The group is deleted. The receiver records that, also if it has no member yet, and confirms.
     Delete = 1,
     Confirmed = 2,
-    /// The group is deleted. A host without a member of the group ignores this lifecycle message. The lifecycle message
-    /// carries the stored proof of the sender's destroyed member, if any.
+    /// The group is deleted. A host without a member of the group ignores this message. It carries the stored proof
+    /// of the sender's destroyed member, if any.
     Deleted = 3,
-    /// The sender is about to leave. The lifecycle message carries the sender's proof. The answer is `Gone`, `Needed`
-    /// or `NotNeeded`.
+    /// The sender is about to leave, and attaches its proof. The answer is `Gone`, `Needed` or `NotNeeded`.
     Leaving = 4,
     /// Like `Leaving`, and the reason is that the group is deleted.
     LeavingDeleted = 5,
-    /// The queried member is not on its host, or has stopped for its removal. The lifecycle message carries that
-    /// member's stored proof, if any.
+    /// The queried member is not on its host, or has stopped for its removal. That member's stored proof is
+    /// attached, if there is one.
     Gone = 6,
     /// The member that was asked still needs the leaving one. Only previews 7 to 11 send this, for a voter that they
     /// last met on a release without proofs.
@@ -91,35 +90,32 @@ impl Attachments {
 }
 
 impl Links {
-    pub(crate) fn send_lifecycle(&self, lifecycle: LifecycleMessage) {
-        self.send_lifecycle_with(lifecycle, None);
+    pub(crate) fn send_lifecycle(&self, message: LifecycleMessage) {
+        self.send_lifecycle_with(message, None);
     }
 
-    pub(crate) fn send_lifecycle_with(&self, lifecycle: LifecycleMessage, proof: Option<Proof>) {
-        self.send_attached(
-            lifecycle,
-            Attachments { proof: proof.map(Box::new), hosts: Vec::new() },
-        );
+    pub(crate) fn send_lifecycle_with(&self, message: LifecycleMessage, proof: Option<Proof>) {
+        self.send_attached(message, Attachments { proof: proof.map(Box::new), hosts: Vec::new() });
     }
 
     pub(crate) fn send_attached(
         &self,
-        lifecycle: LifecycleMessage,
+        message: LifecycleMessage,
         Attachments { proof, mut hosts }: Attachments,
     ) {
         hosts.truncate(MAX_HOSTS);
-        let LifecycleMessage { kind, group, cluster, history, from, to } = lifecycle;
+        let LifecycleMessage { kind, group, cluster, history, from, to } = message;
         let kind = kind.into();
         let body =
             Some(Body::LifecycleMessage(LifecycleBody { kind, cluster, history, proof, hosts }));
-        let message = HostMessage {
+        let host_message = HostMessage {
             group,
             from: generation_of(from),
             to: generation_of(to),
             body,
             ..HostMessage::default()
         };
-        self.push(host_of(to), (Lane::Message, Shed::Normal), &message, Vec::new());
+        self.push(host_of(to), (Lane::Message, Shed::Normal), &host_message, Vec::new());
         self.flush_unless_delayed();
     }
 }

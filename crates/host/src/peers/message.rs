@@ -53,7 +53,7 @@ impl HostMessage {
 
 #[derive(Clone, PartialEq, Oneof)]
 pub(super) enum Body {
-    /// The head of a node's message.
+    /// The head of an envelope that a node has sent.
     #[prost(bytes = "bytes", tag = "6")]
     Message(Bytes),
     #[prost(message, boxed, tag = "7")]
@@ -61,10 +61,10 @@ pub(super) enum Body {
     /// The answer to a hello that was admitted.
     #[prost(message, boxed, tag = "8")]
     Welcome(Box<Greeting>),
-    /// Rejects a `Hello` or a `Welcome`. The message's `session` field holds the run id of the rejected member.
+    /// Rejects a `Hello` or a `Welcome`. [`HostMessage::session`] holds the run id of the rejected member.
     #[prost(message, tag = "9")]
     Refused(Refused),
-    /// A snapshot. Its content is the message's payload, or follows on a separate connection.
+    /// A snapshot. Its content is the payload of the [`HostMessage`], or follows on a separate connection.
     #[prost(message, tag = "10")]
     Snapshot(Snapshot),
     #[prost(message, tag = "11")]
@@ -72,17 +72,16 @@ pub(super) enum Body {
     /// Reports that the receiver of a message is not running, which ends the session.
     #[prost(message, tag = "12")]
     Absent(()),
-    /// A heartbeat between hosts. Its message names no group.
+    /// A heartbeat between hosts. Its [`HostMessage`] names no group.
     #[prost(message, boxed, tag = "13")]
     HostHeartbeat(Box<HostHeartbeat>),
     /// Asks the group's member on the receiving host, of any generation, whether the sender was removed from this
-    /// cluster. The message's `session` field holds the sender's run id. A sender that is still a member gets no
-    /// answer.
+    /// cluster. [`HostMessage::session`] holds the sender's run id. A sender that is still a member gets no answer.
     #[prost(fixed64, tag = "14")]
     RemovalQuery(u64),
     #[prost(message, tag = "15")]
     LifecycleMessage(LifecycleBody),
-    /// A message of a rescue, from host to host, in a message without a group.
+    /// A request or an answer of a rescue, from host to host. Its [`HostMessage`] names no group.
     #[prost(bytes = "bytes", tag = "20")]
     Rescue(Bytes),
     /// Asks the leader to transfer its leadership.

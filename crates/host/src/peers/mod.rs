@@ -1,7 +1,7 @@
 //! Carries the messages of all groups over one transport. This module knows neither the log nor the threads.
 //!
-//! A node sends through its [`Endpoint`], which makes a `HostMessage` of each message. The [`Links`] put messages into
-//! bundles, and the [`Router`] of the other host passes them to the endpoint there.
+//! A node sends through its [`Endpoint`], which wraps each of the node's envelopes in a `HostMessage`. The [`Links`]
+//! put those into bundles, and the [`Router`] of the other host passes them to the endpoint there.
 
 mod backlog;
 mod heartbeats;

@@ -1,5 +1,5 @@
-//! The other members, as a starting member sees them: bootstrap or joining with them, going on without them, being
-//! replaced by them, and their addresses.
+//! The other members, as a starting member sees them: bootstrapping with them, joining them, going on without them,
+//! being replaced by them, and their addresses.
 
 pub(crate) mod bootstrap;
 pub(crate) mod force;
