@@ -85,10 +85,10 @@ fn bootstrap_and_write(hosts: &[Host<Stateless>], groups: Range<u64>) {
             assert!(Instant::now() < deadline, "the group takes no write");
         }
     }
-    while hosts.iter().map(Host::status).any(|status| status.asleep < status.groups) {
-        assert!(Instant::now() < deadline, "waited in vain until all groups sleep");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+
+    let all_sleep = || hosts.iter().map(Host::status).all(|status| status.asleep >= status.groups);
+    let time_left = deadline.saturating_duration_since(Instant::now());
+    oarlock_ports::poll(time_left, || all_sleep().then_some(())).expect("all groups sleep in time");
 }
 
 #[test]

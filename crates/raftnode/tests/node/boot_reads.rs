@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use oarlock_ports::poll;
 use oarlock_raftnode::bootstrap::{Boot, Recovered, Standalone, boot};
 use oarlock_raftnode::core::LogView;
 use oarlock_raftnode::membership::{Cluster, ProposalId, UncommittedTail};
@@ -100,11 +101,9 @@ fn a_start_reads_what_is_not_committed_once() {
     node.campaign(); // raft-rs first counts the committed conf changes
     assert_eq!(node.status().commit, 3, "it cannot win");
 
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while reads.times(3) < 2 {
-        assert!(Instant::now() < deadline, "what is committed was not read for the apply loop");
-        std::thread::sleep(Duration::from_millis(1)); // another thread reads it
-    }
+    // Another thread reads the committed entries.
+    let second_read = poll(Duration::from_secs(20), || (reads.times(3) >= 2).then_some(()));
+    assert!(second_read.is_some(), "what is committed was not read for the apply loop");
 
     for index in 1..=LAST {
         let applied = u32::from(index <= 3);

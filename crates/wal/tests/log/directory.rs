@@ -2,9 +2,10 @@
 
 use std::assert_matches;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{env, fs, process, thread};
 
+use oarlock_ports::wait_until;
 use oarlock_wal::snapshot::SnapshotStore;
 use oarlock_wal::{Batch, Error, Maintainer, Options, RealVfs, SnapshotMark, Vfs, Wal};
 
@@ -113,11 +114,10 @@ fn a_maintainer_notices_that_the_directory_of_an_idle_log_is_gone() {
     log.prepare().expect("prepares");
     let _maintainer = Maintainer::spawn(&log).expect("a thread");
     fs::remove_dir_all(top.path().join("wal")).expect("removes");
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !log.append(&Batch::default()).is_err_and(|error| is_displaced(&error)) {
-        assert!(Instant::now() < deadline, "the log still takes writes");
-        thread::sleep(Duration::from_millis(20));
-    }
+
+    wait_until("the log to refuse writes", || {
+        log.append(&Batch::default()).is_err_and(|error| is_displaced(&error))
+    });
 }
 
 #[test]

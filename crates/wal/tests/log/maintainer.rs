@@ -5,9 +5,10 @@
 use std::assert_matches;
 use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{env, fs, thread};
 
+use oarlock_ports::poll;
 use oarlock_wal::testing::SimDisk;
 use oarlock_wal::{Error, Maintainer, Options};
 
@@ -32,10 +33,7 @@ fn threads() -> usize {
 /// The kernel lists a thread for a moment after it was joined.
 #[track_caller]
 fn assert_threads(expected: usize) {
-    let deadline = Instant::now() + Duration::from_secs(5);
-    while threads() > expected && Instant::now() < deadline {
-        thread::yield_now();
-    }
+    poll(Duration::from_secs(5), || (threads() <= expected).then_some(()));
     assert_eq!(threads(), expected, "W21");
 }
 
@@ -53,11 +51,10 @@ fn with_the_defaults_old_damage_at_the_end_is_not_taken_for_a_torn_tail() {
         fs::write(copy.path().join("00000001.wal"), bytes).expect("writes");
         on_real_disk().open_read_only(&copy).map(|log| log.last_index())
     };
-    let deadline = Instant::now() + TIMEOUT;
-    while !matches!(open_damaged_copy(), Err(Error::Corrupt { .. })) {
-        assert!(Instant::now() < deadline, "W21: {:?}", open_damaged_copy());
-        thread::sleep(Duration::from_millis(20));
-    }
+
+    let is_corrupt = || matches!(open_damaged_copy(), Err(Error::Corrupt { .. }));
+    let refusal = poll(TIMEOUT, || is_corrupt().then_some(()));
+    assert!(refusal.is_some(), "W21: {:?}", open_damaged_copy());
 }
 
 #[test]

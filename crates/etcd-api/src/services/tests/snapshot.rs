@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 use tonic::Streaming;
 
 use super::*;
+use crate::wait::wait_until;
 
 /// Values are larger here than elsewhere.
 const ROOMY: RequestLimits =
@@ -103,17 +104,13 @@ async fn so_many_backups_are_sent_at_once_and_no_more() {
     assert_eq!(files, 0, "a crash would leave them behind");
 
     drop(silent.pop());
-    let again = async {
-        loop {
-            match snapshot(&served).await {
-                Ok(parts) => break parts,
-                Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
-            }
-        }
-    };
-    let parts =
-        tokio::time::timeout(Duration::from_secs(20), again).await.expect("a place is free");
-    receive(parts).await.expect("all of it");
+    let mut parts = None;
+    wait_until("a place is free", async || {
+        parts = snapshot(&served).await.ok();
+        parts.is_some()
+    })
+    .await;
+    receive(parts.expect("the wait has ended")).await.expect("all of it");
 }
 
 #[tokio::test]

@@ -4,9 +4,10 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use oarlock_host::{Error, Host, HostBuilder, group_config, grouplog, host_of};
+use oarlock_ports::poll;
 use oarlock_tests::free_port;
 
 use super::store::{Shards, State};
@@ -107,13 +108,15 @@ pub(super) fn ask(host: u32, request: &str) -> Outcome<String> {
 }
 
 pub(super) fn retry<T>(mut attempt: impl FnMut() -> Outcome<T>) -> Outcome<T> {
-    let end = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        match attempt() {
-            Err(_) if Instant::now() < end => std::thread::sleep(Duration::from_millis(20)),
-            result => return result,
+    let mut last_error = None;
+    let value = poll(WAIT_TIMEOUT, || match attempt() {
+        Ok(value) => Some(value),
+        Err(error) => {
+            last_error = Some(error);
+            None
         }
-    }
+    });
+    value.ok_or_else(|| last_error.expect("an attempt has failed"))
 }
 
 /// Routing: asks the hosts in turn. Only for requests that may be repeated.
