@@ -14,6 +14,9 @@ const USER: &str = "server";
 /// The variable from which the parser copies a flag into the setting of the same name. That is no use of the setting.
 const FLAGS: &str = "flags";
 
+/// The modules of the parser that print the settings for `check-config`, or warn of them. That is no use either.
+const REPORTING_MODULES: [&[&str]; 2] = [&["check"], &["config", "warnings"]];
+
 pub(super) fn settings(root: &Path) -> Report {
     let mut report = Report::default();
     let crates = source::crates(root, Support::Skip, &mut report);
@@ -21,7 +24,8 @@ pub(super) fn settings(root: &Path) -> Report {
         crates.iter().filter(move |krate| krate.name == name).flat_map(|krate| &krate.modules)
     };
 
-    let of_parser: BTreeSet<_> = modules(PARSER).flat_map(reads).collect();
+    let of_parser: BTreeSet<_> =
+        modules(PARSER).filter(|module| !only_reports(module)).flat_map(reads).collect();
     let of_user: BTreeSet<_> = modules(USER).flat_map(reads).map(|(_, field)| field).collect();
     if of_parser.is_empty() {
         report.fault(format!("crates/{PARSER}: no source found; did it move?"));
@@ -39,6 +43,11 @@ pub(super) fn settings(root: &Path) -> Report {
         }
     }
     report
+}
+
+fn only_reports(module: &Module) -> bool {
+    let path: Vec<_> = module.path.iter().map(String::as_str).collect();
+    REPORTING_MODULES.iter().any(|reporting| path.starts_with(reporting))
 }
 
 fn public_fields(module: &Module) -> impl Iterator<Item = &str> {
@@ -84,6 +93,25 @@ mod tests {
         let server = "fn f() { config.limit = 1; node.limit(2).name(config.name); }";
         let faults = faults("settings-unused", server);
         assert!(matches!(&faults[..], [fault] if fault.contains("`limit`")), "{faults:?}");
+    }
+
+    #[test]
+    fn a_setting_that_is_only_printed_or_warned_of_fails() {
+        let root = format!("mod check; mod config; {CONFIG}");
+        let parser = [
+            ("lib.rs", root.as_str()),
+            ("check.rs", "fn line(config: &Config) -> String { config.name.clone() }"),
+            ("config/mod.rs", "mod warnings;"),
+            ("config/warnings.rs", "fn is_high(config: &Config) -> bool { config.limit > 9 }"),
+        ];
+        let workspace = Fixture::empty("settings-reported")
+            .with_crate(PARSER, &parser)
+            .with_crate(USER, &[("lib.rs", "")]);
+
+        let faults = settings(workspace.root()).faults;
+
+        assert_eq!(faults.len(), 2, "{faults:?}");
+        assert!(faults[0].contains("`name`") && faults[1].contains("`limit`"), "{faults:?}");
     }
 
     #[test]
