@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use oarlock_core::bootstrap::{Admission, Answer, Decision, Unwelcome, has_run};
-use oarlock_membership::{Cluster, quorum, same_urls};
+use oarlock_membership::{Cluster, Member, quorum, same_url, same_urls};
+use oarlock_transport::PeerInfo;
 
 use crate::log;
 use crate::rounds::{Evidence, Next};
@@ -111,9 +112,7 @@ pub(crate) fn check_diallers(
     for (dialler, urls) in &diallers.fellows {
         // A hello has a summary once the cluster has a history id.
         let has_history = diallers.summaries.contains_key(dialler);
-        let is_founder = planned
-            .member(*dialler)
-            .is_some_and(|founder| urls.is_empty() || same_urls(&founder.peer_urls, urls));
+        let is_founder = planned.member(*dialler).is_some_and(|founder| has_urls(founder, urls));
         if is_founder && !has_history {
             continue;
         }
@@ -130,8 +129,47 @@ pub(crate) fn check_diallers(
     Ok(())
 }
 
+/// Whether a dialler that has `told` these URLs can have those of `founder`. It may tell none, and only some of many.
+fn has_urls(founder: &Member, told: &[String]) -> bool {
+    if told.len() == PeerInfo::MAX_URLS {
+        return told.iter().all(|url| founder.peer_urls.iter().any(|own| same_url(own, url)));
+    }
+    told.is_empty() || same_urls(&founder.peer_urls, told)
+}
+
 /// Whether the cluster lists the dialler, and has a history id if the dialler has one.
 fn accounts_for(known: &Cluster, dialler: u64, has_history: bool) -> bool {
     let is_behind = has_history && known.history().is_none();
     known.member(dialler).is_some() && !is_behind
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::network::Diallers;
+
+    #[test]
+    fn a_founder_with_many_urls_is_known_by_those_that_it_can_tell() {
+        let urls = Vec::from_iter((1..=20).map(|port| format!("http://b:{port}")));
+        let founders = [("a", vec!["http://a:1".to_owned()]), ("b", urls.clone())];
+        let planned = Cluster::from_initial("token", &founders).expect("valid");
+        let [own, fellow] = founders.map(|(name, urls)| Member::initial(name, urls, "token"));
+        let accepts = |told: &[String]| {
+            let fellows = [(fellow.id, told.to_vec())].into();
+            let evidence = Evidence {
+                peers: Vec::new(),
+                departed: Vec::new(),
+                leading_here: Vec::new(),
+                diallers: Diallers { fellows, ..Diallers::default() },
+                listened: Duration::ZERO,
+                survivor_asked: None,
+                is_peer_busy: false,
+            };
+            check_diallers(own.id, &planned, &evidence).is_ok()
+        };
+
+        assert!(accepts(&urls) && accepts(&urls[..16]) && accepts(&urls[4..]));
+        assert!(!accepts(&urls[..15]), "it has moved, so its cluster has run");
+        assert!(!accepts(&[&urls[..15], &["http://c:1".to_owned()]].concat()));
+    }
 }

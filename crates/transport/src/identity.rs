@@ -16,7 +16,8 @@ pub struct Identity {
     /// The number of this run of the member. Opaque to the transport; [`Handler::admit`](crate::Handler::admit) can
     /// check it.
     pub incarnation: u64,
-    /// The URLs for peers, so that a member that does not know this one yet can answer. TCP tells it the first 16.
+    /// The URLs for peers, so that a member that does not know this one yet can answer. See
+    /// [`PeerInfo::MAX_URLS`].
     pub urls: Vec<String>,
     is_tentative: bool,
 }
@@ -108,6 +109,9 @@ pub struct PeerInfo {
 }
 
 impl PeerInfo {
+    /// The most [`urls`](Self::urls) that a peer tells over TCP. One with more tells its first ones.
+    pub const MAX_URLS: usize = 16;
+
     /// The peer that has sent this identity and this hello, with no limit for frames. A transport passes it to
     /// [`Handler::admit`](crate::Handler::admit).
     #[must_use]

@@ -138,7 +138,6 @@ impl Requests {
 
 /// The limit for the owner's hello, in bytes.
 const MAX_HELLO: usize = 4 << 10;
-const MAX_URLS: usize = 16;
 const MAX_REASON: usize = 512;
 
 /// The refusal of preview 1. Both sides log it, so it names neither.
@@ -168,7 +167,7 @@ impl Greeting {
             to,
             incarnation: us.incarnation,
             nonce: crate::identity::random_id(),
-            urls: us.urls.iter().take(MAX_URLS).cloned().collect(),
+            urls: us.urls.iter().take(PeerInfo::MAX_URLS).cloned().collect(),
             hello,
             opens_reverse: true,
             resumes_snapshots: true,
@@ -185,7 +184,7 @@ impl Greeting {
     pub(crate) fn read(head: &Bytes) -> Result<(Purpose, Self), Refusal> {
         let greeting =
             Self::decode(head.clone()).map_err(|_| violation("the greeting cannot be decoded"))?;
-        if greeting.hello.len() > MAX_HELLO || greeting.urls.len() > MAX_URLS {
+        if greeting.hello.len() > MAX_HELLO || greeting.urls.len() > PeerInfo::MAX_URLS {
             return Err(violation("the greeting's hello or its list of urls is too long"));
         }
         let purpose = Purpose::from_code(greeting.purpose)

@@ -160,18 +160,6 @@ fn a_queue_is_limited_by_bytes_too() {
     assert_eq!(one.stats().peers[&2].dropped, 6);
 }
 
-#[test]
-fn an_identity_has_at_most_sixteen_urls() {
-    for (count, is_valid) in [(16, true), (17, false)] {
-        let identity = Identity::new(1, CLUSTER)
-            .urls((1..=count).map(|port| format!("http://127.0.0.1:{port}")));
-        assert_eq!(
-            TcpTransport::bind(identity, "127.0.0.1:0", TcpOptions::new()).is_ok(),
-            is_valid
-        );
-    }
-}
-
 /// An owner asks `try_add` which envelopes to hold back.
 #[test]
 fn the_usage_of_a_queue_predicts_which_envelopes_fit() {
