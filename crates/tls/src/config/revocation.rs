@@ -35,7 +35,7 @@ const HARMLESS: [ObjectIdentifier; 5] = [
     oid::ID_CE_ISSUING_DISTRIBUTION_POINT,
 ];
 
-/// The most results of verifications that are remembered. Each takes up to about 600 bytes, for an RSA key.
+/// The most results of verifications that are remembered. Each holds a public key.
 const MAX_SIGNATURES: usize = 20_000;
 
 /// The lists of one file.

@@ -27,6 +27,9 @@ const LOG_TARGET: &str = "oarlock_transport::tls::trust";
 /// How many CAs above a trusted certificate are looked up: as many as webpki allows in a path.
 const MAX_CAS_ABOVE: usize = 6;
 
+/// Up to this many trusted certificates are simply tried in their order. Among more, as many may be tried first.
+const FEW_CAS: usize = 4;
+
 /// The most bytes of issuers' names that a client is told. TLS allows 64 KiB, and Java's clients accept 32 KiB for the
 /// whole message.
 const MAX_HINT_BYTES: usize = 31 << 10;
@@ -154,10 +157,15 @@ impl TrustStore {
     /// The positions of the trusted certificates whose key id a certificate gives as its issuer's. They are tried
     /// first, because each of the CAs that share a name costs a signature.
     fn named_by(&self, certificate: &Certificate) -> Vec<usize> {
+        if self.entries.len() <= FEW_CAS {
+            return Vec::new();
+        }
+
         let id =
             certificate.parse().and_then(|it| issuer_key_id(it.tbs_certificate().extensions()?));
         let Some(id) = id else { return Vec::new() };
-        (0..self.entries.len()).filter(|at| self.entries[*at].key_id() == Some(&id)).collect()
+        let has_id = |at: &usize| self.entries[*at].key_id() == Some(&id);
+        (0..self.entries.len()).filter(has_id).take(FEW_CAS).collect()
     }
 
     /// The lives of the trusted certificates, which are in the file `path`. `own` are this side's certificates.

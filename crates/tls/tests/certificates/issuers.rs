@@ -160,7 +160,9 @@ fn a_key_id_neither_proves_nor_denies_an_issuer() {
 
     let list =
         second.list(&[&revoked], |it| it.distinguished_name.push(DnType::CommonName, "other"));
-    let judge = setup.trusting(&[&first, &second, &renumbered]).revoked(setup.file(&list));
+    let others = [(); 4].map(|()| ca("root", None, plain));
+    let trusted = Vec::from_iter(others.iter().chain([&first, &second, &renumbered]));
+    let judge = setup.trusting(&trusted).revoked(setup.file(&list));
     let issued_by = |issuer| setup.verdict(&judge, &[&leaf("client", Some(issuer), names_its_key)]);
     assert_eq!([&first, &second, &renumbered].map(issued_by), [Ok(()); 3]);
     assert!(issued_by(&foreign).is_err());
