@@ -6,14 +6,11 @@ use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-use crate::Role;
+use crate::{Permission, Role};
 
 /// This many roles are searched one by one. As many of a user's largest roles stay out of a union, or each user of a
 /// large role would hold a copy of it.
 pub(crate) const FEW_ROLES: usize = 8;
-
-/// A check that has gone from one role to another this often may merge all roles, however few or large they are.
-pub(crate) const FEW_STEPS: usize = 8;
 
 /// The merged roles by user. It is a cache, which copies of one state share, and which any change replaces.
 #[derive(Clone, Default)]
@@ -48,62 +45,51 @@ impl fmt::Debug for MergedRoles {
 }
 
 /// All roles of one user.
+///
+/// The small ones are merged once searching them has taken about as long as that does. So changes that alternate with
+/// checks never cost much more than the searches would.
 pub(crate) struct UserRoles {
     /// The largest first.
     separate: Vec<Role>,
-    of_small: Union,
-    of_all: Union,
+    /// The searches after which the roles are merged.
+    price: usize,
+    searches: AtomicUsize,
+    merged: OnceLock<Vec<Role>>,
+    /// Ranges that the roles allow only together, and that a check has crossed in many steps.
+    shortcuts: RwLock<Role>,
 }
 
 impl UserRoles {
     fn new(mut separate: Vec<Role>) -> Self {
         separate.sort_unstable_by_key(|role| Reverse(role.permission_count()));
+        let price = separate.iter().skip(FEW_ROLES).map(Role::permission_count).sum();
         Self {
-            of_small: Union::new(&separate, FEW_ROLES),
-            of_all: Union::new(&separate, 0),
             separate,
+            price,
+            searches: AtomicUsize::new(0),
+            merged: OnceLock::new(),
+            shortcuts: Default::default(),
         }
     }
 
-    /// The roles to search in a check that has taken `steps` steps so far.
-    pub(crate) fn to_search(&self, steps: usize) -> &[Role] {
-        let separate = &self.separate[..];
-        let roles = self.of_small.get_or_pay(separate, separate.len()).unwrap_or(separate);
-        if steps < FEW_STEPS {
-            return roles;
-        }
-        self.of_all.get_or_pay(separate, roles.len()).unwrap_or(roles)
-    }
-}
-
-/// The largest roles of a user, and one that allows what all the others do.
-///
-/// It is made once searching has taken about as long as that does. So changes that alternate with checks never cost
-/// much more than the searches would.
-struct Union {
-    /// The number of roles that stay separate.
-    largest: usize,
-    /// The searches after which it is made.
-    price: usize,
-    searches: AtomicUsize,
-    roles: OnceLock<Vec<Role>>,
-}
-
-impl Union {
-    fn new(roles: &[Role], largest: usize) -> Self {
-        let price = roles.iter().skip(largest).map(Role::permission_count).sum();
-        Self { largest, price, searches: AtomicUsize::new(0), roles: OnceLock::new() }
-    }
-
-    /// The union of `separate`, if its price is paid. Otherwise counts the `searches` that the caller makes instead.
-    fn get_or_pay(&self, separate: &[Role], searches: usize) -> Option<&[Role]> {
-        if self.roles.get().is_none() && self.searches.fetch_add(searches, Relaxed) < self.price {
-            return None;
+    /// The roles, for one search of each.
+    pub(crate) fn to_search(&self) -> &[Role] {
+        let is_early = || self.searches.fetch_add(self.separate.len(), Relaxed) < self.price;
+        if self.merged.get().is_none() && is_early() {
+            return &self.separate;
         }
 
-        Some(self.roles.get_or_init(|| {
-            let (largest, rest) = separate.split_at(self.largest.min(separate.len()));
+        self.merged.get_or_init(|| {
+            let (largest, rest) = self.separate.split_at(FEW_ROLES.min(self.separate.len()));
             [largest, &[Role::new(rest.iter().flat_map(Role::permissions).collect())]].concat()
-        }))
+        })
+    }
+
+    pub(crate) fn shortcuts(&self) -> Role {
+        self.shortcuts.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn add_shortcut(&self, allowed: Permission) {
+        self.shortcuts.write().unwrap_or_else(PoisonError::into_inner).widen(allowed);
     }
 }

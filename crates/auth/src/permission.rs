@@ -71,11 +71,8 @@ impl Role {
     #[must_use]
     pub fn new(permissions: Vec<Permission>) -> Self {
         let mut role = Self::default();
-        for mut permission in permissions.into_iter().filter(Permission::is_valid) {
-            if role.access_to(&permission).is_some_and(|access| access != permission.access) {
-                permission.access = Access::ReadWrite;
-            }
-            role.grant(&permission);
+        for permission in permissions.into_iter().filter(Permission::is_valid) {
+            role.widen(permission);
         }
         role
     }
@@ -102,6 +99,14 @@ impl Role {
             self.len += 1;
             self.bytes += item_bytes(permission.key.len() + permission.range_end.len());
         }
+    }
+
+    /// Adds `permission`, and keeps what one with the same range allows.
+    pub(crate) fn widen(&mut self, mut permission: Permission) {
+        if self.access_to(&permission).is_some_and(|access| access != permission.access) {
+            permission.access = Access::ReadWrite;
+        }
+        self.grant(&permission);
     }
 
     /// Removes the permission with this range. Returns whether there was one.

@@ -3,9 +3,12 @@
 use std::cell::LazyCell;
 use std::sync::Arc;
 
-use crate::merged::{FEW_ROLES, FEW_STEPS};
+use crate::merged::FEW_ROLES;
 use crate::tree::{End, end_of};
-use crate::{Access, AuthError, ROOT, Role, User, Users};
+use crate::{Access, AuthError, Permission, ROOT, Role, User, Users};
+
+/// A check that goes from one role to another more often than this looks for shortcuts, and then leaves one.
+const FEW_STEPS: usize = 8;
 
 /// The caller of a request, after its credentials were verified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -140,29 +143,62 @@ impl Rights<'_> {
         if is_allowed { Ok(()) } else { Err(AuthError::PermissionDenied) }
     }
 
-    /// Walks from `key` to the furthest end that any role reaches from there, and on from that end.
+    /// Whether the roles together allow reading, or writing, from `key` to `end`.
     fn covers(&self, access: Access, key: &[u8], end: Option<End<'_>>) -> bool {
         let Some((name, user)) = self.user else { return true };
         let roles = || user.roles().filter_map(|role| self.users.role(role));
         let merged =
             LazyCell::new(|| self.users.merged.of_user(name, || roles().cloned().collect()));
 
-        let mut key = key;
-        let mut steps = 0;
-        loop {
-            let reach = |role| Role::reach(role, access, key);
-            let furthest = if user.role_count() <= FEW_ROLES && steps < FEW_STEPS {
-                roles().map(reach).max()
-            } else {
-                merged.to_search(steps).iter().map(reach).max()
-            };
-
-            match furthest.filter(|reached| *reached > End::Before(key)) {
-                None => return false,
-                Some(End::Before(reached)) if end > Some(End::Before(reached)) => key = reached,
-                Some(_) => return true,
-            }
-            steps += 1;
+        let walk = Walk { access, end };
+        let (from, outcome) = if user.role_count() <= FEW_ROLES {
+            walk.go(roles, key, FEW_STEPS)
+        } else {
+            walk.go(|| merged.to_search().iter(), key, FEW_STEPS)
+        };
+        if let Some(is_covered) = outcome {
+            return is_covered;
         }
+
+        let shortcuts = merged.shortcuts();
+        let with_shortcuts = || merged.to_search().iter().chain([&shortcuts]);
+        let (further, outcome) = walk.go(with_shortcuts, from, FEW_STEPS);
+        if let Some(is_covered) = outcome {
+            return is_covered;
+        }
+
+        let (to, outcome) = walk.go(with_shortcuts, further, usize::MAX);
+        merged.add_shortcut(Permission::new(access, from, to));
+        outcome == Some(true)
+    }
+}
+
+/// A walk along the keys that some roles allow, towards the end of a request's range.
+#[derive(Clone, Copy)]
+struct Walk<'a> {
+    access: Access,
+    end: Option<End<'a>>,
+}
+
+impl Walk<'_> {
+    /// Goes from `key` to the furthest end that any of the `roles` reaches from there, and on from that end, at most
+    /// `steps` times. Returns where it has stopped, and whether the range is covered, if that is known by then.
+    fn go<'a, Roles: Iterator<Item = &'a Role>>(
+        self,
+        roles: impl Fn() -> Roles,
+        mut key: &'a [u8],
+        steps: usize,
+    ) -> (&'a [u8], Option<bool>) {
+        for _ in 0..steps {
+            let furthest = roles().map(|role| role.reach(self.access, key)).max();
+            match furthest.filter(|reached| *reached > End::Before(key)) {
+                None => return (key, Some(false)),
+                Some(End::Before(reached)) if self.end > Some(End::Before(reached)) => {
+                    key = reached;
+                }
+                Some(_) => return (key, Some(true)),
+            }
+        }
+        (key, None)
     }
 }

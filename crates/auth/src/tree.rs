@@ -1,11 +1,11 @@
 //! Permissions in a search tree that also tells how far they allow keys without a gap.
 
 use std::cmp::Ordering;
+use std::hash::{BuildHasher, RandomState};
 use std::mem::take;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use bytes::Bytes;
-use twox_hash::XxHash3_64 as Xxh3;
 
 use crate::{Access, Permission};
 
@@ -28,8 +28,11 @@ pub(crate) fn end_of(range_end: &[u8]) -> Option<End<'_>> {
     }
 }
 
-/// A persistent treap of permissions by key and end. The priorities are hashes, which need no secret key, since only
-/// root chooses ranges.
+/// Gives each range its priority. Its key is random, so that no choice of ranges makes a tree deep. A tree's shape
+/// never shows.
+static PRIORITIES: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+
+/// A persistent treap of permissions by key and end.
 #[derive(Clone, Default)]
 pub(crate) struct Tree(Option<Arc<Node>>);
 
@@ -128,9 +131,9 @@ impl Tree {
 
     /// Adds `permission`, in place of one with the same range. Returns whether there was none.
     pub(crate) fn insert(&mut self, permission: Permission) -> bool {
-        let priority =
-            Xxh3::oneshot_with_seed(Xxh3::oneshot(&permission.range_end), &permission.key);
-        self.insert_span(Arc::new(Span::new(permission)), priority)
+        let span = Span::new(permission);
+        let priority = PRIORITIES.hash_one(span.range());
+        self.insert_span(Arc::new(span), priority)
     }
 
     fn insert_span(&mut self, span: Arc<Span>, priority: u64) -> bool {

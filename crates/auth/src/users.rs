@@ -173,8 +173,8 @@ impl Users {
         self.users.bytes() + self.roles.bytes()
     }
 
-    /// The most that `change` adds to [`bytes`](Self::bytes). It is 0 for a change that can take rights away: a new
-    /// password, unless its hash is too long for bcrypt's, and a grant that replaces a permission. So a limit never
+    /// The most that `change` adds to [`bytes`](Self::bytes), but for a new password's hash of the usual length. So
+    /// it is 0 for a change that can take rights away, such as a grant that replaces a permission, and a limit never
     /// stands in the way of those.
     #[must_use]
     pub fn added_bytes(&self, change: &Change) -> u64 {

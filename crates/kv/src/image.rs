@@ -65,8 +65,8 @@ const CHECKPOINTS: u16 = 5;
 /// Bytes of the longest key or value: many times what a request can carry.
 pub(crate) const MAX_LEN: u32 = 1 << 30;
 
-// A store begins at a revision of a user's choice after a skip or a restore, and what it then writes has to be read
-// again. So each of these limits leaves room for a million changes a second in 36,000 years before the next.
+// After a skip, a store has to read its later backups again, and after a restore its later images. So each of these
+// limits leaves room for a million changes a second in 36,000 years before the next.
 /// The last revision to which a store can skip.
 pub(crate) const MAX_SKIPPED_REVISION: i64 = i64::MAX / 2;
 /// The last revision that a backup can have.

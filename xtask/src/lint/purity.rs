@@ -22,6 +22,10 @@ const EXCEPTIONS: &[(&str, Option<&str>)] = &[
     ("crates/auth/src/merged.rs", Some("RwLock")),
     ("crates/kv/src/store/judge.rs", Some("parking_lot::Mutex")),
     ("crates/kv/src/store/judge.rs", Some("Mutex")),
+    // The shape of a tree decides nothing.
+    ("crates/auth/src/tree.rs", Some("std::hash::RandomState")),
+    ("crates/auth/src/tree.rs", Some("RandomState")),
+    ("crates/auth/src/tree.rs", Some("RandomState::new")),
     // The order in which watches are woken decides nothing.
     ("crates/kv/src/shared/hub/index.rs", None),
     // The id of a new data directory has to differ from that of every earlier one.

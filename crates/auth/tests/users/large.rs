@@ -106,6 +106,35 @@ fn neither_revocations_nor_ranges_across_roles_visit_all_permissions() {
     }
 }
 
+/// A check that crosses many permissions leaves a shortcut for later ones.
+#[test]
+fn a_range_across_roles_ends_at_each_gap_whatever_was_checked_before() {
+    const RANGES: usize = 400;
+    for seed in 0..10 {
+        let mut rng = Rng::with_seed(seed);
+        let mut users = users(&format!("{ENABLED}; role r0; role r1; grant ann r0; grant ann r1"));
+        let mut granted = Vec::new();
+        for number in 0..RANGES {
+            let access = *["r", "w"].get(rng.usize(..100)).unwrap_or(&"rw");
+            let range = format!("x{number:03} x{:03}", number + 1);
+            run(&mut users, &format!("permit r{} {access} {range}", number % 2));
+            granted.push(access);
+        }
+
+        let rights = users.rights(&Identity::by_name("ann")).expect("she is known");
+        for _ in 0..1000 {
+            let (access, letter) = [(Access::Read, 'r'), (Access::Write, 'w')][rng.usize(..2)];
+            let from = rng.usize(..RANGES);
+            let to = rng.usize(from + 1..=RANGES);
+            let expected = granted[from..to].iter().all(|granted| granted.contains(letter));
+
+            let [key, end] = [from, to].map(|number| format!("x{number:03}"));
+            let checked = rights.check(access, key.as_bytes(), end.as_bytes());
+            assert_eq!(checked.is_ok(), expected, "seed {seed}: {access:?} from {key} to {end}");
+        }
+    }
+}
+
 #[test]
 fn only_a_hash_that_is_longer_than_bcrypts_counts_as_added() {
     let mut users = users(ENABLED);
