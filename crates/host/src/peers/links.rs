@@ -386,21 +386,22 @@ mod tests {
     use std::thread;
     use std::time::Duration;
 
-    use oarlock_raftnode::transport::{Identity, MemNetwork};
+    use oarlock_raftnode::transport::{Identity, TcpOptions, TcpTransport};
 
     use super::*;
 
     /// On a busy host, some worker may use a link at every moment.
     #[test]
     fn a_host_is_added_and_removed_while_a_link_is_in_use() {
-        let transport = Arc::new(MemNetwork::new(0).endpoint(Identity::new(1, 1)));
+        let transport = TcpTransport::bind(Identity::new(1, 1), "127.0.0.1:0", TcpOptions::new());
+        let transport = Arc::new(transport.expect("a free port")); // it is not started, so it dials nobody
         let timing = Timing { tick: Duration::from_millis(100), election_ticks: 10 };
         let links = Links::new(transport, Arc::default(), timing, 1);
-        links.add(2, "http://b:1").expect("a URL");
+        links.add(2, "http://127.0.0.1:2").expect("a URL");
 
         let (done, wait) = mpsc::channel();
         let change = || {
-            links.add(3, "http://c:1").expect("a URL");
+            links.add(3, "http://127.0.0.1:3").expect("a URL");
             links.remove(2);
             _ = done.send(());
         };
