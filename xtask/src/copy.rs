@@ -13,7 +13,7 @@ pub(crate) fn working_tree(root: &Path) -> Result<Originals, String> {
     Ok(sh::working_files(root)?.into_iter().map(|file| (file.clone(), root.join(file))).collect())
 }
 
-/// All files below `dir`.
+/// All files below `dir`. A link counts as a file.
 pub(crate) fn directory(dir: &Path) -> Result<Originals, String> {
     let mut files = Originals::new();
     let mut unread = vec![PathBuf::new()];
@@ -21,7 +21,7 @@ pub(crate) fn directory(dir: &Path) -> Result<Originals, String> {
         for entry in fs::read_dir(dir.join(&parent)).map_err(sh::io_error(dir))? {
             let entry = entry.map_err(sh::io_error(dir))?;
             let file = parent.join(entry.file_name());
-            if entry.path().is_dir() {
+            if entry.file_type().map_err(sh::io_error(dir))?.is_dir() {
                 unread.push(file);
             } else {
                 files.insert(file, entry.path());
@@ -92,5 +92,22 @@ mod tests {
         let gone = !copy.join("src/b.rs").exists();
         fs::remove_dir_all(&base).expect("there");
         assert_eq!((text.expect("copied").as_str(), gone), ("new", true));
+    }
+
+    /// A failed test leaves its data in the copy, and a data directory may have a link to its log.
+    #[test]
+    fn a_link_in_the_copy_is_removed_and_not_followed() {
+        let base = sh::target_dir(&sh::root()).join(format!("copy-link-{}", std::process::id()));
+        let (outside, copy) = (base.join("outside"), base.join("copy"));
+        for dir in [&outside, &copy] {
+            fs::create_dir_all(dir).expect("target/ is writable");
+        }
+        fs::write(outside.join("file"), "").expect("target/ is writable");
+        std::os::unix::fs::symlink(&outside, copy.join("link")).expect("target/ is writable");
+
+        write(&Originals::new(), &copy, &BTreeMap::new()).expect("an empty copy");
+        let left = [outside.join("file"), copy.join("link")].map(|path| path.exists());
+        fs::remove_dir_all(&base).expect("there");
+        assert_eq!(left, [true, false]);
     }
 }
