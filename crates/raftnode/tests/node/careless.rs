@@ -299,7 +299,11 @@ fn a_restore_that_swallows_a_failed_read_fails_the_start_and_is_repeated() {
         site.database.is_undeclared = is_undeclared;
         site.fail_once(ErrorKind::InvalidData);
         let started = site.restart_alone();
-        assert!(matches!(started, Err(StartError::Restore(_))), "O58: {started:?}");
+        let Err(StartError::Restore(error)) = started else { panic!("O58: {started:?}") };
+        assert!(
+            format!("{error:?}").contains("InvalidData"),
+            "O58: not the read's error: {error:?}"
+        );
 
         // The database syncs its one row by itself. A power cut follows each start, and undoes what was not flushed.
         site.database.clone().flush(1).expect("flushed");

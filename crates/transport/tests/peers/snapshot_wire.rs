@@ -91,7 +91,9 @@ fn only_the_same_peer_with_the_same_id_resumes_a_transfer() {
     drop(send_first_part(&receiver));
     let other_peer = 3;
     for (from, transfer_id) in [(other_peer, TRANSFER_ID), (1, TRANSFER_ID + 1)] {
-        assert_eq!(ask_to_resume(&receiver, from, transfer_id).refusal().code, code::REJECTED);
+        let mut raw = ask_to_resume(&receiver, from, transfer_id);
+        let answer = raw.next();
+        assert_eq!(raw.refusal_in(&answer).code, code::REJECTED);
     }
     assert_eq!(resume_with(&receiver, &CONTENT[BREAK_AT..]).next().0, SNAPSHOT_ACCEPTED);
     inbox.assert_only_snapshot(CONTENT);

@@ -278,9 +278,15 @@ impl Raw {
     #[track_caller]
     pub(crate) fn refusal(mut self) -> RefusalRecord {
         let next = self.next_answer();
-        assert_eq!(next.0, REFUSAL, "expected a refusal");
+        self.refusal_in(&next)
+    }
+
+    /// Expects a refusal in the frame that was read last, and then the end of the connection.
+    #[track_caller]
+    pub(crate) fn refusal_in(mut self, (kind, body): &(u8, Vec<u8>)) -> RefusalRecord {
+        assert_eq!(*kind, REFUSAL, "expected a refusal");
         self.assert_ended();
-        RefusalRecord::decode(&next.1[..]).expect("a refusal")
+        RefusalRecord::decode(&body[..]).expect("a refusal")
     }
 
     #[track_caller]
