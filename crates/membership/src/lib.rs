@@ -51,10 +51,9 @@ mod entry;
 pub use entry::{EntryKind, EntryView, PlannedEntry, UnknownEntryKind};
 
 mod change;
-pub use change::{Change, ChangeContext, ChangeEntry, ReadFault, StepContext, UnreadableChange};
-// The search of rustdoc 1.95 finds the alias of a re-exported item only if it stands on the re-export.
 #[doc(alias = "getIDs")]
 pub use change::ids_from;
+pub use change::{Change, ChangeContext, ChangeEntry, ReadFault, StepContext, UnreadableChange};
 
 mod configuration;
 pub use configuration::{Configuration, ConfigurationError};

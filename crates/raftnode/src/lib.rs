@@ -25,8 +25,6 @@ pub use {
     bytes::Bytes, oarlock_membership as membership, oarlock_transport as transport, raft, slog,
 };
 
-// The names from etcd's `raft.go` stand on the re-exports, because the search of rustdoc 1.95 misses them on the items.
-
 mod driver;
 #[doc(alias("raftNode", "newRaftNode"))]
 pub use driver::NodeBuilder;
