@@ -35,7 +35,7 @@ use std::process::ExitCode;
 
 /// The commit of the latest release. Its running members, and the programs that its pages show, work with this version.
 /// The tests open the data of all releases from archives, so no task builds an earlier one.
-const RELEASE: &str = "4602a063";
+const RELEASE: &str = "114788d4";
 
 const USAGE: &str = "\
 usage: cargo xtask <task>

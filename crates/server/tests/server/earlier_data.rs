@@ -165,6 +165,11 @@ fn data_of_the_eleventh_release_keeps_its_history_and_leases() {
     keeps_history_and_leases("4602a06");
 }
 
+#[test]
+fn data_of_the_twelfth_release_keeps_its_history_and_leases() {
+    keeps_history_and_leases("114788d");
+}
+
 /// cebf256 ran out of memory for the answer to the last entry: a put of 1 MB, and 68,921 reads of it.
 #[test]
 fn a_transaction_that_ended_the_second_release_keeps_its_effect() {

@@ -75,12 +75,21 @@ fn check_imports(dir: &Path) -> Outcome {
 
 #[test]
 fn logs_of_releases_keep_their_entries_votes_members_and_snapshots() {
-    check_archives(&["storage-4d61b38", "storage-open-4602a06"], check_plain);
+    check_archives(
+        &["storage-4d61b38", "storage-open-4602a06", "storage-plain-114788d"],
+        check_plain,
+    );
 }
 
 #[test]
 fn imports_of_releases_are_whole_or_do_not_open() {
-    let archives = ["storage-6b65bdc", "storage-a41a732", "storage-db32de9", "storage-4602a06"];
+    let archives = [
+        "storage-6b65bdc",
+        "storage-a41a732",
+        "storage-db32de9",
+        "storage-4602a06",
+        "storage-114788d",
+    ];
     check_archives(&archives, check_imports);
 }
 

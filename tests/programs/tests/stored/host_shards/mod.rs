@@ -202,6 +202,7 @@ fn hosts_of_releases_keep_every_acknowledged_write() {
         "host-a41a732",
         "host-db32de9",
         "host-4602a06",
+        "host-114788d",
     ];
     check_archives(&archives, check);
 }

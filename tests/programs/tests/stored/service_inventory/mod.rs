@@ -126,6 +126,7 @@ fn services_of_releases_keep_their_state_and_their_backups() {
         "service-a41a732",
         "service-db32de9",
         "service-4602a06",
+        "service-114788d",
     ];
     check_archives(&archives, check_blocking);
 }
