@@ -275,7 +275,8 @@ impl Config {
     }
 
     /// Whether a member with an empty log begins with a snapshot, also if its leader has all entries. It then applies
-    /// no command from before its addition. Set it on all members or on none. Defaults to `false`.
+    /// no command from before its addition. Set it on all members or on none. Defaults to `false`. A state machine that
+    /// [keeps its own data](crate::StateMachine::keeps_own_data) is copied to such a member in any case.
     pub const fn join_by_snapshot(mut self, on: bool) -> Self {
         self.0.join_by_snapshot = on;
         self

@@ -60,8 +60,9 @@ pub type Fingerprint = Box<dyn FnOnce() -> Option<u64> + Send>;
 /// order of a hash map. The suite in `testing::state_machine` (feature `testing`) checks the contract of this trait;
 /// run it with your implementation.
 ///
-/// **It begins empty.** A new member replays the log, so it would lack data that came from anywhere else, and no start
-/// notices that. To bring in existing data, bootstrap the cluster from a view of it with `NodeSetup::restore`.
+/// **It begins empty**, unless it [keeps its own data](Self::keeps_own_data). A new member replays the log, so it would
+/// lack data that came from anywhere else, and no start notices that. To bring in existing data, bootstrap the cluster
+/// from a view of it with `NodeSetup::restore`.
 ///
 /// **A wrapper forwards every method**, also those that have a default. The defaults describe a state in memory, so a
 /// database behind a wrapper without [`applied_index`](Self::applied_index) applies commands twice after a restart.
@@ -216,7 +217,8 @@ pub trait StateMachine: Send + 'static {
     /// come late. Reading also fails once the node stops: return that error, and the next start restores again.
     ///
     /// After a failed read, `Ok` counts as that error, unless its kind is `Interrupted`, `WouldBlock` or `TimedOut`.
-    /// It also counts as an error if bytes are left unread.
+    /// It also counts as an error if bytes are left unread. Readers of tar archives and of gzip stop before the end, but
+    /// only for some sizes, so a test may miss that. After such a reader, call `io::copy(content, &mut io::sink())?`.
     ///
     /// Replace the state even if it has the index of `at` already, because a start repeats a restore that may be
     /// incomplete.
@@ -259,7 +261,7 @@ pub trait StateMachine: Send + 'static {
     /// 2. Make everything durable in `flush`.
     /// 3. In [`restore`](Self::restore), replace the data and set the stored index to `at.index` in one atomic step,
     ///    such as a commit or a rename. The content of a backup has the index of another log in it.
-    /// 4. Begin empty. If the database already has rows, pass a view of them to `NodeSetup::restore`.
+    /// 4. Give all founders the same data. A member that joins gets a copy of the leader's.
     ///
     /// A member that was away for more than
     /// [`Config::snapshot_catchup_entries`](crate::Config::snapshot_catchup_entries) or `snapshot_catchup_bytes` needs

@@ -35,6 +35,9 @@ impl Storage for LogView {
         // placeholders that suit only this search, because a real answer would load all unapplied entries. raft-rs 0.7
         // searches without a limit, and its master branch in limited pages.
         match (max_size.into(), &self.fetches) {
+            (_, Some(_)) if context.can_async() && low == 1 && self.keeps_own_data => {
+                return Err(StorageError::Compacted.into()); // raft-rs then sends a snapshot
+            }
             (max_bytes, Some(fetches)) if context.can_async() => {
                 let max_bytes = max_bytes.unwrap_or(u64::MAX);
                 return self.read_at_once(fetches, low, high, max_bytes, context);

@@ -69,6 +69,8 @@ pub struct LogView {
     is_offer_damaged: bool,
     /// The index of the newest snapshot without content; 0 for none.
     bare_head: u64,
+    /// Whether the state machine may hold data from before entry 1, so that an empty log needs a snapshot (O37).
+    pub(crate) keeps_own_data: bool,
     wanted_snapshots: RefCell<BTreeMap<u64, u64>>,
     error: Cell<Option<LogError>>,
 }
@@ -143,6 +145,7 @@ impl LogView {
             offer: None,
             is_offer_damaged: false,
             bare_head: 0,
+            keeps_own_data: false,
             wanted_snapshots: RefCell::default(),
             error: Cell::default(),
         })

@@ -613,6 +613,9 @@ impl NodeParts {
         if shared.is_hosted() {
             core.disable_read_overlap();
         } else {
+            if shared.keeps_own_data {
+                core.note_own_data(); // a host's members ask for their first snapshot
+            }
             // A host recognizes older copies by its own record of starts, once for all its groups.
             core.compare_logs(&recovered);
             shared

@@ -118,6 +118,9 @@ impl<P: Process> Node<P> {
         let view = recovered.view(store.reader(), options.cache_bytes)?;
         let mut core = Core::new(&config, recovered, view)?;
         core.compare_logs(recovered);
+        if has_own_data {
+            core.note_own_data();
+        }
         if recovered.is_bare() && core.offered_snapshot().is_some() {
             cx.witness.violation(format!("{} offers a head without content (O37)", recovered.id));
         }

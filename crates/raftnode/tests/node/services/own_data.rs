@@ -75,6 +75,24 @@ fn an_empty_member_causes_one_copy_while_the_log_moves_on() {
 }
 
 #[test]
+fn a_joiner_gets_the_rows_that_are_older_than_the_log() {
+    let service = Service::on_disk(config());
+    let founder = service.bootstrap();
+    founder.write(1);
+    founder.disk.committed.lock().count += 40; // as in a database that the first member has adopted
+    founder.write(1);
+
+    let joiner = service.join(&founder, &Arc::default());
+    wait_for("the promotion", || (founder.node().cluster().voters().count() == 2).then_some(()));
+    joiner.node().read_index().wait().expect("it is confirmed");
+    assert_eq!(joiner.disk.committed.lock().count, 42, "O37");
+    assert_eq!((founder.disk.copies.calls(), joiner.disk.restores.calls()), (1, 1));
+    wait_for("the copies to be removed", || {
+        (founder.stored_copies() + joiner.stored_copies() == 0).then_some(())
+    });
+}
+
+#[test]
 fn received_content_stays_until_the_data_is_durable() {
     let service = Service::on_disk(config());
     let founder = service.bootstrap();
