@@ -14,6 +14,7 @@
 //! postcard cannot read old data after a field is added.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 use std::ops::Deref;
 
@@ -38,7 +39,9 @@ mod nested;
 use nested::Marking;
 
 mod outline;
-use outline::Outline;
+pub(crate) use outline::Outline;
+
+mod spelling;
 
 pub(crate) mod steady;
 
@@ -120,8 +123,8 @@ pub(crate) struct Upgrade {
     pub(crate) findings: Findings,
     /// Whether the stored bytes have decoded to two different values.
     pub(crate) is_unsteady: bool,
-    /// The outermost field around a value that is now written as another kind of value.
-    pub(crate) changed_kind: Option<String>,
+    /// For each value that is now written as another kind of value, the outermost fields and variants around it.
+    pub(crate) changed_kinds: BTreeSet<Vec<String>>,
 }
 
 impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
@@ -139,7 +142,23 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
         if is_unsteady && findings.dropped.is_none() {
             findings.dropped = self.compare(&again, removed, Scope::Names)?.dropped;
         }
-        Ok(Upgrade { findings, is_unsteady, changed_kind: kinds::changed(self.body, &again) })
+        Ok(Upgrade { findings, is_unsteady, changed_kinds: self.changed_kinds(&again)? })
+    }
+
+    /// Leaves out the keys of maps, which another value of the type need not have.
+    fn changed_kinds(&self, again: &[u8]) -> Result<BTreeSet<Vec<String>>, CodecError> {
+        let changed = kinds::changed(self.body, again).unwrap_or_default();
+        if changed.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+
+        let outline = outline_of(&self.value)?;
+        let names = |keys: kinds::Keys<'_>| {
+            let texts =
+                keys.into_iter().filter_map(|key| str::from_utf8(dropped::name_of(key)).ok());
+            texts.filter(|text| outline.has_name(text)).map(str::to_owned).collect()
+        };
+        Ok(changed.into_iter().map(names).collect())
     }
 
     /// Whether it is `other`, and nothing else is stored.
@@ -188,8 +207,11 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
         if dropped::has_same_content(self.body, &again) {
             return Ok(());
         }
+
+        // Values are counted, and not bytes, since a shorter text may spell the same value.
+        let has_all_values = dropped::count_values(&again) >= dropped::count_values(self.body);
         match self.compare(&again, &[], Scope::Fields)?.dropped {
-            None if again.len() >= self.body.len() => Ok(()), // it has only gained fields
+            None if has_all_values => Ok(()),
             field => Err(CodecError::Skipped(field)),
         }
     }
@@ -197,6 +219,13 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
 
 fn typed_hash(value: &impl Serialize) -> Result<u64, CodecError> {
     digest(value, Detail::Types, usize::MAX, None)
+}
+
+/// The names of the fields and variants in `value`.
+pub(crate) fn outline_of(value: &impl Serialize) -> Result<Outline, CodecError> {
+    let mut outline = Outline::new();
+    digest(value, Detail::Types, MAX_DEPTH, Some(&mut outline))?;
+    Ok(outline)
 }
 
 /// A writer that accepts only these bytes.
@@ -408,8 +437,7 @@ fn encode_checked<T: Serialize + DeserializeOwned>(
         return Ok(bytes);
     }
 
-    let mut outline = Outline::new();
-    digest(value, Detail::Types, max_depth, Some(&mut outline))?;
+    let mut outline = outline_of(value)?;
     outline.begin_second();
     digest(&again, Detail::Types, max_depth, Some(&mut outline))?;
     Err(CodecError::Changed(outline.difference()))
@@ -503,6 +531,8 @@ fn read<T: DeserializeOwned>(bytes: &mut impl Read, is_nested: bool) -> Result<T
 mod attribute_tests;
 #[cfg(test)]
 mod data_model;
+#[cfg(test)]
+mod spelling_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

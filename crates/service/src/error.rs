@@ -74,7 +74,7 @@ pub enum Error {
     /// or does not survive a round trip through serde, or this member was found to [differ](Self::Differs) meanwhile.
     #[error(
         "the command has taken effect, but its answer was too long to keep, does not decode, or comes from a state \
-         that differs from the majority's"
+         that differs from the other members'"
     )]
     Answer,
     /// The read was not confirmed. Try again.
@@ -146,11 +146,14 @@ pub enum Error {
         /// The entry at which the states were compared.
         index: u64,
     },
-    /// A majority of the members has another state, so this member answers no read or command. Ask another member.
+    /// A majority of the members has another state, or the leader has where no majority agrees. So this member answers
+    /// no read or command. Ask another member.
     #[error(
-        "this member's state differs from that of the majority, so it answers no read or command until they are equal \
-         again. The majority may be the wrong side: first back up every member with `Node::backup`, and restart none. \
-         Then follow https://github.com/oarlock-rs/oarlock/blob/main/docs/guide/service.md#when-members-differ"
+        "this member's state differs from that of the majority, or of the leader where no majority agrees, so it \
+         answers no read or command until they are equal again. The majority may be the wrong side: first back up \
+         every member with `Node::backup`, and restart none. If only the leader answers, `apply` is probably not \
+         deterministic: mend it, and `restore` the leader's backup on all members. \
+         See https://github.com/oarlock-rs/oarlock/blob/main/docs/guide/service.md#when-members-differ"
     )]
     Differs,
     /// The member answers reads, but is not [ready](crate::Node::ready).

@@ -1,5 +1,5 @@
-//! What the node finds out about the state: that it differs from the majority's (V13), or from the one before the
-//! start (V14).
+//! What the node finds out about the state: that it differs from the majority's or the leader's (V13), or from the one
+//! before the start (V14).
 
 use std::fs::{self, File};
 use std::io;
@@ -17,19 +17,26 @@ use crate::{Error, Service, codec};
 /// The empty file in a member's directory by which the finding survives a restart and a snapshot.
 const DIFFERS: &str = "differs";
 
-/// Whether a majority has named this member's state as different.
+/// Whether this member's state was found to be different.
 pub(crate) struct Difference {
     dir: PathBuf,
-    is_found: AtomicBool,
+    /// Whether a majority has named it. The file [`DIFFERS`] says the same.
+    is_named: AtomicBool,
+    /// Whether it is not the present leader's, and no majority agrees.
+    is_from_leader: AtomicBool,
 }
 
 impl Difference {
     pub(crate) fn of(dir: &Path) -> Self {
-        Self { dir: dir.to_owned(), is_found: dir.join(DIFFERS).exists().into() }
+        Self {
+            dir: dir.to_owned(),
+            is_named: dir.join(DIFFERS).exists().into(),
+            is_from_leader: false.into(),
+        }
     }
 
     pub(crate) fn is_found(&self) -> bool {
-        self.is_found.load(SeqCst)
+        self.is_named.load(SeqCst) || self.is_from_leader.load(SeqCst)
     }
 
     pub(crate) fn check(&self) -> Result<(), Error> {
@@ -125,7 +132,7 @@ impl<S: Service> ServiceState for Shared<S> {
     }
 
     fn differs(&self) -> bool {
-        self.difference.is_found()
+        self.difference.is_named.load(SeqCst)
     }
 
     fn set_differs(&self, differs: bool) {
@@ -136,13 +143,24 @@ impl<S: Service> ServiceState for Shared<S> {
         if let Err(error) = self.difference.store(differs) {
             log::error!("cannot change the file {DIFFERS} in {}: {error}", self.dir.display());
         }
-        self.difference.is_found.store(differs, SeqCst);
+        self.difference.is_named.store(differs, SeqCst);
         self.waits.wake();
 
         if differs {
             log::error!("{}", Error::Differs);
         } else {
             log::warn!("this member has the state of the majority again, and serves");
+        }
+    }
+
+    fn set_differs_from_leader(&self, differs: bool) {
+        self.difference.is_from_leader.store(differs, SeqCst);
+        self.waits.wake();
+
+        if differs {
+            log::error!("{}", Error::Differs);
+        } else {
+            log::warn!("this member is no longer known to differ from its leader");
         }
     }
 }

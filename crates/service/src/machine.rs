@@ -1,5 +1,6 @@
 //! A [`Service`] as a state machine, which shares its state with readers.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -26,6 +27,7 @@ const ADVICE: &str =
     "start a program that reads it, and check `Service::VERSION` and `Service::version`";
 const UNSTEADY: &str = "decodes to another value each time. Look for a default that reads a clock or is random, which \
     also gives each member another state, and for a hash map or set that is written as one text";
+const A_COMMAND: &str = "a command";
 const POISONED: &str = "`apply` has panicked before";
 
 /// No limit in bytes: answers differ in length between versions, so members would forget a session, and refuse its
@@ -63,7 +65,8 @@ pub(crate) struct Shared<S> {
 #[derive(Default)]
 pub(crate) struct UpgradeWarnings {
     has_named_unsteady: AtomicBool,
-    has_named_kind: AtomicBool,
+    /// The warnings of changed kinds of values.
+    named_kinds: Mutex<BTreeSet<String>>,
     pub(crate) has_named_hold: AtomicBool,
 }
 
@@ -128,7 +131,7 @@ impl<S: Service> Machine<S> {
 
     /// Checks a stored command as [`check_fields`](Self::check_fields) does, and notes what old members would miss.
     pub(crate) fn check_command(&self, command: &Stored<'_, S::Command>) -> Result<(), ApplyError> {
-        self.check_fields("a command", command)
+        self.check_fields(A_COMMAND, command)
             .map(|upgrade| self.shared.renames.note_command(&upgrade))
     }
 
@@ -177,16 +180,28 @@ impl<S: Service> Machine<S> {
             log::warn!("{}", cannot_check::<S>(what, writer));
         }
 
-        if let Some(field) = &upgrade.changed_kind
-            && !warnings.has_named_kind.swap(true, Ordering::Relaxed)
-        {
-            log::warn!(
-                "in {what} of version {writer}, version {own} writes {} as another kind of value, which the earlier \
-                 program may not read. A rollback then fails after the next snapshot, and old members end at such a \
-                 snapshot or command. To avoid that, keep the type, and add a new field or command beside it: see the \
-                 documentation of `Service`",
-                if field.is_empty() { "a value".into() } else { format!("a value in `{field}`") }
+        for names in &upgrade.changed_kinds {
+            let path = names.join(".");
+            let (value, held) = if path.is_empty() {
+                ("a value".into(), "all commands of this member".into())
+            } else {
+                (
+                    format!("a value in `{path}`"),
+                    format!("this member's commands that have `{path}`"),
+                )
+            };
+            let wait =
+                format!(" Until the version rises, {held} wait, whatever `Service::version` says.");
+            let warning = format!(
+                "in {what} of version {writer}, version {own} writes {value} as another kind of value, which the \
+                 earlier program may not read.{} A rollback may fail after the next snapshot, and old members end at \
+                 a snapshot or command that they cannot read. To avoid that, keep the type, and add a new field or \
+                 command beside it: see the documentation of `Service`",
+                if what == A_COMMAND { &wait } else { "" }
             );
+            if warnings.named_kinds.lock().insert(warning.clone()) {
+                log::warn!("{warning}");
+            }
         }
     }
 

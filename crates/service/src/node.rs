@@ -205,8 +205,11 @@ impl<S: Service> Node<S> {
         self.handle().subscribe()
     }
 
-    /// Stops this member. A leader transfers its leadership first. The member stays in the cluster, and can be started
-    /// again.
+    /// Stops this member, which stays in the cluster, and can be started again.
+    ///
+    /// After a command, the member first puts a hash of its state into the log, so that the next start can
+    /// [check its replay](Error::Replay). It waits for that for at most an election timeout. A leader then transfers
+    /// its leadership.
     pub fn stop(&self) -> Ending {
         self.expect_end();
         let end = self.handle().request_shutdown(2 * self.handle().config().election_timeout());
@@ -242,7 +245,7 @@ impl<S: Service> Node<S> {
 
     /// The command as an entry's data, and the version that it needs.
     fn encoded(&self, command: &S::Command) -> Result<(Bytes, u32), Error> {
-        let lowest = self.shared().renames.version_of_commands::<S>();
+        let lowest = self.shared().renames.version_of::<S>(command);
         codec::encode_command_from::<S>(command, lowest)
             .map_err(|error| Error::Encoding { reason: error.to_string() })
     }

@@ -2,10 +2,13 @@
 //!
 //! Only stored data of the old version shows a rename: an alias reads a name that is no longer written.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use parking_lot::RwLock;
+
 use crate::Service;
-use crate::codec::Upgrade;
+use crate::codec::{self, Upgrade};
 use crate::migration::Versions;
 
 /// What the data that a member has read shows about its new version.
@@ -16,8 +19,8 @@ pub(crate) struct Renames {
     is_in_command: AtomicBool,
     /// Whether an old program would take a new field of the state for data.
     has_exposed_field: AtomicBool,
-    /// Whether a command has a value that is now written as another kind of value.
-    has_changed_kind: AtomicBool,
+    /// The fields and variants around each value of a command that is now written as another kind of value.
+    changed_kinds: RwLock<BTreeSet<Vec<String>>>,
 }
 
 impl Renames {
@@ -31,15 +34,24 @@ impl Renames {
         if upgrade.findings.has_alias {
             self.is_in_command.store(true, Relaxed);
         }
-        if upgrade.changed_kind.is_some() {
-            self.has_changed_kind.store(true, Relaxed);
+        if !upgrade.changed_kinds.is_empty() {
+            self.changed_kinds.write().extend(upgrade.changed_kinds.iter().cloned());
         }
     }
 
-    /// The version that every new command needs, whatever `Service::version` says.
-    pub(crate) fn version_of_commands<S: Service>(&self) -> u32 {
-        let flags = [&self.is_in_state, &self.is_in_command, &self.has_changed_kind];
-        if flags.iter().any(|flag| flag.load(Relaxed)) { S::VERSION } else { 0 }
+    /// The version that a new command needs, whatever `Service::version` says.
+    pub(crate) fn version_of<S: Service>(&self, command: &S::Command) -> u32 {
+        let has_alias = self.is_in_state.load(Relaxed) || self.is_in_command.load(Relaxed);
+        if has_alias || self.has_changed_kind::<S>(command) { S::VERSION } else { 0 }
+    }
+
+    /// Whether `command` has all the fields and variants around a value whose kind has changed.
+    fn has_changed_kind<S: Service>(&self, command: &S::Command) -> bool {
+        let changed = self.changed_kinds.read();
+        !changed.is_empty()
+            && codec::outline_of(command).is_ok_and(|outline| {
+                changed.iter().any(|names| names.iter().all(|name| outline.has_name(name)))
+            })
     }
 
     /// Whether an old program must not read the state. A command's fields often end up there.

@@ -59,9 +59,10 @@ use serde::de::DeserializeOwned;
 ///
 /// A new version that would drop a stored value [does not start](crate::Error::Upgrade), unless your own code or
 /// `#[serde(other)]` converts the value. Nor does one that [cannot be checked](Self::UNCHECKED_UPGRADE). One that
-/// writes a stored value as another kind of value logs a warning. A member ends if it meets an unknown field in data of
-/// its own version, because that shows that `VERSION` was not raised. `simulate_upgrade` (feature `testing`) finds the
-/// other mistakes.
+/// writes a stored value as another kind of value logs a warning. If that value is in a command, the commands with the
+/// same variant and field wait for the new version. A member ends if it meets an unknown field in data of its own
+/// version, because that shows that `VERSION` was not raised. `simulate_upgrade` (feature `testing`) finds the other
+/// mistakes.
 ///
 /// ```
 /// use oarlock_service::Service;
@@ -113,9 +114,10 @@ use serde::de::DeserializeOwned;
 /// `VecDeque`, `LinkedList`, slices and tuples. A member takes part only while its `VERSION` equals the cluster's
 /// version.
 ///
-/// A second hash ignores the order within all sequences. A member that differs from the majority in that one
-/// [stops answering](crate::Error::Differs). A restarted member [does not start](crate::Error::Replay) if its replay
-/// misses its own last hash in the log. For that, a sole member takes hashes too, if it has applied a command since the
+/// A second hash ignores the order within all sequences, and how a decimal number or an instant is spelled. A member
+/// that differs in that one [stops answering](crate::Error::Differs): from the majority, or from the leader if no
+/// majority agrees. A restarted member [does not start](crate::Error::Replay) if its replay misses its own last hash in
+/// the log. For that, [`stop`](crate::Node::stop) and a sole member take hashes too, if a command was applied since the
 /// last ones.
 ///
 /// # Large states

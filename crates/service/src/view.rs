@@ -178,8 +178,9 @@ impl SnapshotView for View {
     fn fault(&self) -> Option<String> {
         self.fault.as_ref().map(|fault| match fault {
             CodecError::Changed(_) => format!(
-                "the state changes when it is loaded from a snapshot or a backup: {fault}. Neither is stored, and \
-                 the log grows, until a command has replaced the value. To give the value up instead, call \
+                "the state changes when it is loaded from a snapshot or a backup: {fault}. Neither is stored, no \
+                 member can join, and the log grows, until a command has replaced the value. To give the value up \
+                 instead, call \
                  `Node::snapshot_accepting_change` or `Node::backup_accepting_change`. Of a stopped member, copy the \
                  directory"
             ),
@@ -192,8 +193,9 @@ impl SnapshotView for View {
                  level: upgrade and start all members, and lift any limit of the levels"
             ),
             _ => format!(
-                "the state is unfit for serde: {fault}. No snapshot or backup succeeds until a command has replaced \
-                 the value"
+                "the state is unfit for serde: {fault}. No snapshot or backup succeeds, and no member can join, until a \
+                 command has replaced the value. If no command can, start a new version whose migration replaces it, \
+                 or whose type reads all that it writes"
             ),
         })
     }

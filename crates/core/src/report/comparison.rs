@@ -57,7 +57,7 @@ pub struct Difference {
 pub struct Hashes {
     /// The fingerprint of the state.
     pub ordered: u64,
-    /// A service's hash that ignores the order of sequences, which healthy members may write differently.
+    /// A service's hash that ignores orders and spellings, which healthy members may write differently.
     pub unordered: Option<u64>,
 }
 
@@ -133,6 +133,18 @@ impl Fingerprints {
         Some(self.majority(|found| found.unordered)? == hashes.unordered?)
     }
 
+    /// Whether a majority of the voters agrees in either hash.
+    pub fn has_majority(&self) -> bool {
+        self.majority(|found| Some(found.ordered))
+            .or(self.majority(|found| found.unordered))
+            .is_some()
+    }
+
+    /// Whether all voters have answered.
+    pub fn is_complete(&self) -> bool {
+        self.of_voters().count() == self.voters.len()
+    }
+
     /// Whether all answers are equal but for the order of sequences.
     pub fn are_equal_but_for_order(&self) -> bool {
         let hashes: BTreeSet<_> = self.found.values().map(|found| found.unordered).collect();
@@ -162,7 +174,7 @@ impl Fingerprints {
             None => self.members_with(|found| self.is_of_majority(found) == Some(false)),
         };
 
-        let is_last = is_last || self.of_voters().count() == self.voters.len();
+        let is_last = is_last || self.is_complete();
         let states: BTreeSet<_> = self.of_voters().map(|found| found.ordered).collect();
         let is_undecided = right.is_none() && is_last && states.len() > 1;
         if members.is_empty() && !is_undecided {

@@ -13,8 +13,8 @@ use oarlock_raftnode::service::Hashes;
 use serde::ser::{self, Serialize};
 use twox_hash::XxHash3_64;
 
-use super::CodecError;
 use super::outline::{Field, Outline};
+use super::{CodecError, spelling};
 
 /// `Option` and newtypes add no depth to MessagePack, but take stack. This limits all levels together.
 const MAX_LEVELS: usize = 512;
@@ -47,8 +47,8 @@ pub(crate) fn digest<T: Serialize>(
     Walk { detail, max_depth, outline, unordered: None }.hash(value)
 }
 
-/// The hash of [`Detail::Content`], and from the same walk one that ignores the order of every sequence. Members
-/// compare that too, so it never changes either.
+/// The hash of [`Detail::Content`], and from the same walk one that ignores the order of every sequence, and
+/// [spellings](spelling). Members compare that too, so a change needs a new field in their answers.
 pub(crate) fn both_digests<T: Serialize>(
     value: &T,
     max_depth: usize,
@@ -78,6 +78,11 @@ pub(super) const fn mix(first: u64, second: u64) -> u64 {
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     x ^ (x >> 31)
+}
+
+/// A hash of the bytes of a text, in any order.
+pub(super) fn hash_of_characters(text: &str) -> u64 {
+    text.bytes().map(|byte| mix(Kind::Text as u64, byte.into())).fold(0, u64::wrapping_add)
 }
 
 const NIL: u64 = mix(Kind::Nil as u64, 0);
@@ -214,18 +219,18 @@ impl<'w, 'o> Walker<'w, 'o> {
     }
 
     /// Hashes a value that is written as a text. Unless it is declared as one, it may be a set, so its order counts
-    /// only where that of a list does.
+    /// only where that of a list does. It may also be one of several spellings of a value.
     #[inline]
     fn written_text(&mut self, text: &str) -> u64 {
         if is_text(self.type_name) {
             return self.text(text);
         }
 
-        let unordered = || {
-            let parts = text.bytes().map(|byte| mix(Kind::Text as u64, byte.into()));
-            mix(Kind::Text as u64, parts.fold(0, u64::wrapping_add))
-        };
+        let value = spelling::hash_of_value(text);
+        let unordered =
+            || mix(Kind::Text as u64, value.unwrap_or_else(|| hash_of_characters(text)));
         match self.walk.detail {
+            Detail::Sample if value.is_some() => unordered(),
             Detail::Sample if !self.is_in_lock => mix(Kind::Text as u64, text.len() as u64),
             Detail::Sample => self.text(text),
             Detail::Types => unordered(),

@@ -13,6 +13,7 @@ use rmp::Marker;
 use twox_hash::XxHash3_64;
 
 use super::digest::mix;
+use super::spelling;
 
 /// A text that no stored field is expected to hold, as MessagePack.
 const REPLACEMENT: &[u8] = b"\xa8\0oarlock";
@@ -57,15 +58,23 @@ pub(crate) fn has_same_content(mut one: &[u8], mut other: &[u8]) -> bool {
     if one == other {
         return true;
     }
-    one.len() == other.len() && unordered_hash(&mut one) == unordered_hash(&mut other)
+    one.len() == other.len()
+        && unordered_hash(&mut one, |_| None) == unordered_hash(&mut other, |_| None)
 }
 
-/// Takes one value, and hashes it without regard to the order of elements and pairs.
-fn unordered_hash(rest: &mut &[u8]) -> Option<u64> {
+/// The number of values in an encoding, of which arrays, maps and keys are one each.
+pub(super) fn count_values(mut rest: &[u8]) -> usize {
+    std::iter::from_fn(|| token(&mut rest)).count()
+}
+
+/// Takes one value, and hashes it without regard to the order of elements and pairs. `of_text` may hash a text in place
+/// of its bytes.
+fn unordered_hash(rest: &mut &[u8], of_text: fn(&[u8]) -> Option<u64>) -> Option<u64> {
     let all = *rest;
     let (parts, width) = match token(rest)? {
         Token::Array(len) => (len, 1),
         Token::Map(len) => (len, 2),
+        Token::Text(text) if let Some(hash) = of_text(text) => return Some(hash),
         _ => (0, 0),
     };
     let head = XxHash3_64::oneshot(&all[..all.len() - rest.len()]);
@@ -74,7 +83,7 @@ fn unordered_hash(rest: &mut &[u8]) -> Option<u64> {
     for _ in 0..parts {
         let mut part = head;
         for _ in 0..width {
-            part = mix(part, unordered_hash(rest)?);
+            part = mix(part, unordered_hash(rest, of_text)?);
         }
         sum = sum.wrapping_add(part);
     }
@@ -147,7 +156,7 @@ impl<'a> Search<'a> {
     /// Walks a stored value beside its counterpart, which is empty if there is none. A wrong counterpart, as in a hash
     /// set, yields more suspects, and their trials clear them.
     fn compare(&mut self, mut stored: &'a [u8], mut again: &'a [u8]) -> Option<()> {
-        if stored == again || self.findings.dropped.is_some() {
+        if self.findings.dropped.is_some() || has_same_content(stored, again) {
             return Some(());
         }
         if self.detect_loss(stored, again, &[]) {
@@ -162,11 +171,12 @@ impl<'a> Search<'a> {
             }),
             (Token::Map(len), Some(Token::Map(other))) => {
                 let mut stored = pairs(stored, len)?;
-                let again = pairs(again, other)?;
+                let mut again = pairs(again, other)?;
                 if self.detect_merged_keys(whole, &stored, &again) {
                     self.note_dropped(self.outer_name());
                     stored = split_by_key(&stored, &again).0; // if that is declared, the other pairs may go
                 }
+                respell_keys(&mut again, &stored);
                 self.compare_maps(whole[0], &stored, &again)
             }
             (Token::Map(len), _) => self.compare_maps(whole[0], &pairs(stored, len)?, &[]),
@@ -186,8 +196,9 @@ impl<'a> Search<'a> {
         let added: Vec<_> =
             again.iter().filter(|pair| !old.contains(pair.0)).take(MAX_NEW_NAMES).collect();
         let shapes = [shape(stored), shape(again)];
-        if let Some((_, value)) = added.first() {
-            self.detect_exposed_field(map, value, shapes);
+        // A struct that gains a field keeps its others, unlike two variants that a hash set has swapped.
+        if old.is_empty() || old.iter().any(|key| new.contains_key(key)) {
+            self.detect_exposed_field(map, &added, shapes);
         }
 
         let outer = self.field;
@@ -203,15 +214,24 @@ impl<'a> Search<'a> {
         compared
     }
 
-    /// Finds out by a trial whether a struct that has gained a field with this `value` skips one that it does not know.
-    fn detect_exposed_field(&mut self, map: &'a [u8], value: &'a [u8], shapes: [u64; 2]) {
+    /// Finds out by trials whether a struct has gained one of the `added` fields, and does not skip an unknown one.
+    fn detect_exposed_field(&mut self, map: &'a [u8], added: &[&Pair<'a>], shapes: [u64; 2]) {
+        let (Some(first), Some(last)) = (added.first(), added.last()) else { return };
         let may_try = self.scope == Scope::Upgrade
             && !self.findings.has_exposed_field
             && self.grown_shapes.len() < MAX_NEW_NAMES;
-        if may_try && self.grown_shapes.insert(shapes) {
-            let with_unknown = map_of(pairs_of(map).into_iter().chain([(REPLACEMENT, value)]));
-            self.findings.has_exposed_field = !self.decodes_the_same_with(map, &with_unknown);
+        if !may_try || !self.grown_shapes.insert(shapes) {
+            return;
         }
+
+        // A new field has its default, so storing it changes nothing. The pairs of a wrong counterpart do, and those of
+        // a flattened map come first or last.
+        let is_ignored = |pair: Pair<'a>| {
+            self.decodes_the_same_with(map, &map_of(pairs_of(map).into_iter().chain([pair])))
+        };
+        self.findings.has_exposed_field = [**first, **last]
+            .into_iter()
+            .any(|pair| !is_ignored((REPLACEMENT, pair.1)) && is_ignored(pair));
     }
 
     /// Examines a stored pair whose key the new encoding lacks. `added` are the pairs that only the new encoding has.
@@ -382,7 +402,7 @@ pub(super) fn name_of(mut key: &[u8]) -> &[u8] {
     if let Some(Token::Text(name)) = token(&mut key) { name } else { b"" }
 }
 
-pub(super) fn printable(name: &[u8]) -> String {
+fn printable(name: &[u8]) -> String {
     String::from_utf8_lossy(name).escape_debug().collect()
 }
 
@@ -390,6 +410,22 @@ pub(super) fn printable(name: &[u8]) -> String {
 fn split_by_key<'a>(stored: &[Pair<'a>], again: &[Pair<'a>]) -> (Vec<Pair<'a>>, Vec<Pair<'a>>) {
     let kept: HashSet<_> = again.iter().map(|(key, _)| *key).collect();
     stored.iter().partition(|(key, _)| kept.contains(key))
+}
+
+/// Gives each key of `again` its `stored` spelling, so that it is not taken for a new or a renamed field.
+fn respell_keys<'a>(again: &mut [Pair<'a>], stored: &[Pair<'a>]) {
+    let value_of = |mut key: &[u8]| {
+        unordered_hash(&mut key, |text| spelling::hash_of_value(str::from_utf8(text).ok()?))
+    };
+    let missing = split_by_key(stored, again).1;
+    if missing.is_empty() {
+        return;
+    }
+
+    let spellings: HashMap<_, _> = missing.iter().map(|(key, _)| (value_of(key), *key)).collect();
+    for (key, _) in again {
+        *key = spellings.get(&value_of(key)).unwrap_or(key);
+    }
 }
 
 fn pairs_of(mut map: &[u8]) -> Vec<Pair<'_>> {

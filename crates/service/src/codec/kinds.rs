@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 
 use rmp::Marker;
 
-use super::dropped::{Token, name_of, printable, split_value, token};
+use super::dropped::{Token, split_value, token};
 
 /// The kinds of MessagePack. Widths do not count, since serde reads a number of any width that fits.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -32,27 +32,30 @@ struct Place<'a> {
     is_key: bool,
 }
 
-/// How many more values the new encoding has than the stored one, and the outermost key around the first of them.
-type Counts<'a> = HashMap<(Place<'a>, Kind), (i64, &'a [u8])>;
+/// The outermost keys around a value, the rest being empty. Four reach a field of a variant in a nested enum.
+pub(super) type Keys<'a> = [&'a [u8]; 4];
 
-/// The name of the outermost field around a value whose kind differs. Both encodings must be nested within the limit.
-pub(super) fn changed<'a>(mut stored: &'a [u8], mut again: &'a [u8]) -> Option<String> {
+/// How many more values the new encoding has than the stored one, and the keys around the first of them.
+type Counts<'a> = HashMap<(Place<'a>, Kind), (i64, Keys<'a>)>;
+
+/// The keys around each value whose kind differs. Both encodings must be nested within the limit.
+pub(super) fn changed<'a>(mut stored: &'a [u8], mut again: &'a [u8]) -> Option<Vec<Keys<'a>>> {
     let mut counts = Counts::new();
-    count(&mut stored, Place::default(), None, -1, &mut counts)?;
-    count(&mut again, Place::default(), None, 1, &mut counts)?;
+    count(&mut stored, Place::default(), Keys::default(), -1, &mut counts)?;
+    count(&mut again, Place::default(), Keys::default(), 1, &mut counts)?;
 
     let raised = counts.iter().filter(|(_, (count, _))| *count > 0);
     let raised: HashSet<_> = raised.map(|((place, _), _)| place).collect();
     let changed =
         counts.iter().filter(|((place, _), (count, _))| *count < 0 && raised.contains(place));
-    changed.map(|(_, (_, outer))| name_of(outer)).min().map(printable)
+    Some(changed.map(|(_, (_, outer))| *outer).collect())
 }
 
 /// Takes one value, and adds `step` to the counts of all that it contains.
 fn count<'a>(
     rest: &mut &'a [u8],
     place: Place<'a>,
-    outer: Option<&'a [u8]>,
+    outer: Keys<'a>,
     step: i64,
     counts: &mut Counts<'a>,
 ) -> Option<()> {
@@ -68,7 +71,7 @@ fn count<'a>(
         (Token::Other, Marker::F32 | Marker::F64) => Kind::Float,
         (Token::Other, _) => Kind::Integer,
     };
-    counts.entry((place, kind)).or_insert((0, outer.unwrap_or_default())).0 += step;
+    counts.entry((place, kind)).or_insert((0, outer)).0 += step;
 
     match token {
         Token::Array(len) => {
@@ -78,7 +81,12 @@ fn count<'a>(
         Token::Map(len) => (0..len).try_for_each(|_| {
             let key = split_value(rest)?;
             count(&mut &*key, Place { is_key: true, ..place }, outer, step, counts)?;
-            count(rest, Place { key, ..Place::default() }, outer.or(Some(key)), step, counts)
+
+            let mut around_value = outer;
+            if let Some(free) = around_value.iter_mut().find(|key| key.is_empty()) {
+                *free = key;
+            }
+            count(rest, Place { key, ..Place::default() }, around_value, step, counts)
         }),
         _ => Some(()),
     }

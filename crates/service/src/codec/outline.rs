@@ -55,6 +55,11 @@ impl Outline {
         *sum = sum.wrapping_add(if self.is_second { hash.wrapping_neg() } else { hash });
     }
 
+    /// Whether the value has a field or a variant of this name, at any depth.
+    pub(crate) fn has_name(&self, name: &str) -> bool {
+        !name.is_empty() && name != Self::ANY && self.nodes.iter().any(|node| node.name == name)
+    }
+
     /// The path of an innermost field that differs, such as `doors.*.holder`. Empty if only the whole value does.
     pub(super) fn difference(&self) -> String {
         self.path_below(Self::ROOT).unwrap_or_default()

@@ -4,10 +4,15 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::tests::upgrade;
 use super::{decode_answer, encode, hashes};
+
+fn changed_kind<T: Serialize + DeserializeOwned>(json: &str) -> Option<String> {
+    upgrade::<T>(json, &[]).changed_kinds.first().map(|names| names.join("."))
+}
 
 fn clock() -> u64 {
     static NOW: AtomicU64 = AtomicU64::new(0);
@@ -183,7 +188,7 @@ fn a_value_that_becomes_a_list_has_changed_its_kind() {
         (r#"{"prices":[1,2]}"#, Some("prices")),
         (r#"{"tags":["a"],"prices":[]}"#, None),
     ] {
-        assert_eq!(upgrade::<State>(json, &[]).changed_kind.as_deref(), changed, "V8: {json}");
+        assert_eq!(changed_kind::<State>(json).as_deref(), changed, "V8: {json}");
     }
 }
 
@@ -193,7 +198,7 @@ fn a_longer_tuple_is_not_warned_of_although_the_earlier_program_cannot_read_it()
     #[derive(Serialize, Deserialize)]
     struct Longer(u8, u8, #[serde(default)] u8);
 
-    assert_eq!(upgrade::<Longer>("[1,2]", &[]).changed_kind, None);
+    assert_eq!(changed_kind::<Longer>("[1,2]"), None);
 
     let written = encode(Vec::new(), &Longer(1, 2, 0)).expect("it encodes");
     let error = decode_answer::<(u8, u8)>(&written).expect_err("it is too long");
@@ -222,14 +227,17 @@ fn a_changed_kind_of_value_is_told_from_new_fields_and_another_order() {
         (r#"{"wider":[1,2,3,4,5,6]}"#, Some("wider")),
         (r#"{"rate":3}"#, Some("rate")),
         (r#"{"pair":[1,2]}"#, Some("pair")),
-        (r#"{"commands":[{"Move":[1,2]}]}"#, Some("commands")),
+        (r#"{"commands":[{"Move":[1,2]}]}"#, Some("commands.Move")),
         (r#"{"wide":1,"rate":0.5,"pair":null,"commands":[{"Move":{"to":1,"from":2}}]}"#, None),
         (r#"{"gone":[1,"a"]}"#, None),
         (&shapes, None),
     ] {
-        assert_eq!(upgrade::<State>(json, &[]).changed_kind.as_deref(), changed, "V8: {json}");
+        assert_eq!(changed_kind::<State>(json).as_deref(), changed, "V8: {json}");
     }
-    assert_eq!(upgrade::<u128>("1", &[]).changed_kind.as_deref(), Some(""), "V8");
+    assert_eq!(changed_kind::<u128>("1").as_deref(), Some(""), "V8");
+
+    let of_map = changed_kind::<BTreeMap<String, State>>(r#"{"ann":{"rate":3}}"#);
+    assert_eq!(of_map.as_deref(), Some("rate"), "V8: a key of a map is data");
 }
 
 #[test]
@@ -277,6 +285,25 @@ fn a_field_that_is_added_beside_a_flattened_map_is_exposed() {
     assert!(upgrade::<Open>(r#"{"a":1}"#, &[]).findings.has_exposed_field, "V8");
     assert!(!upgrade::<Open>(r#"{"added":0,"a":1,"b":2}"#, &[]).findings.has_exposed_field);
     assert!(!upgrade::<Plain>(r#"{"a":1}"#, &[]).findings.has_exposed_field);
+}
+
+#[test]
+fn the_order_of_a_hash_set_exposes_no_field() {
+    #[derive(PartialEq, Eq, Hash, Serialize, Deserialize)]
+    struct Tagged {
+        #[serde(default)]
+        added: u8,
+        shape: Shape,
+        tags: BTreeMap<String, u8>,
+    }
+    let tagged = |n: usize| {
+        let shape = [r#"{"Circle":{"radius":1}}"#, r#"{"Path":[1]}"#][n % 2];
+        format!(r#"{{"shape":{shape},"tags":{{"all":1,"only {n}":1}}}}"#)
+    };
+    let grown = format!("[{}]", (0..40).map(tagged).collect::<Vec<_>>().join(","));
+
+    assert!(!upgrade::<HashSet<Shape>>(&shapes(), &[]).findings.has_exposed_field, "V8");
+    assert!(!upgrade::<HashSet<Tagged>>(&grown, &[]).findings.has_exposed_field, "V8");
 }
 
 #[test]

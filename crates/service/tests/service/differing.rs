@@ -1,12 +1,13 @@
-//! A member that a majority has named as different answers nothing, until it has their state again (V13).
+//! A member that differs from a majority, or else from its leader, answers nothing until they are equal again (V13).
 
 use std::collections::HashSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use oarlock_service::{Error, Node, Service};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::replays::{Account, setup};
-use crate::support::{BOUND, Sites, fails, started, wait_for};
+use crate::support::{BOUND, Sites, fails, leader, started, wait_for};
 
 type Healthy = Node<Account<false>>;
 type Odd = Node<Account<true>>;
@@ -99,20 +100,79 @@ fn the_guide_leads_out_if_no_other_member_can_lead() {
     assert_eq!(rescued.read(|account| account.0).wait().ok(), Some(3));
 }
 
-#[test]
-fn without_a_majority_that_agrees_all_members_serve() {
-    let sites = Sites::new(2);
-    let healthy = setup::<Account<false>>(&sites, 0).found(&sites.urls);
-    let odd: Odd = started(setup(&sites, 1).found(&sites.urls));
-    let healthy = started(healthy);
-    healthy.propose(-50).wait().expect("it is applied");
+/// Stands for an `apply` that reads a clock, and with `IS_MENDED` for one that takes the time from its command.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Stamp<const IS_MENDED: bool>(u64);
 
-    let first = wait_for("a report", || odd.handle().comparison().difference).index;
-    wait_for("later reports", || {
-        odd.handle().comparison().difference.filter(|it| it.index > first + 6)
+impl<const IS_MENDED: bool> Service for Stamp<IS_MENDED> {
+    type Command = u64;
+    type Output = ();
+    fn apply(&mut self, time: u64) {
+        static CLOCK: AtomicU64 = AtomicU64::new(1000);
+        self.0 =
+            if IS_MENDED || time < 1000 { time } else { CLOCK.fetch_add(1, Ordering::Relaxed) };
+    }
+}
+
+/// The first `running` members of a cluster, which all have another state.
+fn all_different(sites: &Sites, running: usize) -> Vec<Node<Stamp<false>>> {
+    let calls: Vec<_> =
+        (0..sites.urls.len()).map(|site| setup(sites, site).found(&sites.urls)).collect();
+    let mut nodes: Vec<Node<Stamp<false>>> = calls.into_iter().map(started).collect();
+    wait_for("the level", || (nodes[0].handle().levels().library >= 2).then_some(()));
+    nodes.truncate(running);
+    nodes[0].propose(1000).wait().expect("it is applied");
+    nodes
+}
+
+/// Waits until only the leader answers, and returns its position.
+fn until_only_the_leader_answers<S: Service>(nodes: &[Node<S>]) -> usize {
+    wait_for("V13: the findings of all followers", || {
+        let leader = leader(nodes);
+        let answers = |at: usize| !matches!(nodes[at].read_stale(|_| ()), Err(Error::Differs));
+        (0..nodes.len()).all(|at| answers(at) == (at == leader)).then_some(leader)
+    })
+}
+
+#[test]
+fn without_a_majority_that_agrees_only_the_leader_answers_and_its_backup_leads_out() {
+    for (members, running) in [(2, 2), (3, 3), (3, 2)] {
+        let sites = Sites::new(members);
+        let nodes = all_different(&sites, running);
+        let leader = until_only_the_leader_answers(&nodes);
+        fails(nodes[(leader + 1) % running].propose(1).wait(), "`restore` the leader's backup");
+        assert!((0..members).all(|site| !sites.dir(site).join("differs").exists()), "V13");
+
+        let backup = sites.root.path().join("backup");
+        nodes[leader].backup(&backup).wait().expect("a backup");
+        let time = nodes[leader].read(|stamp| stamp.0).wait().expect("the leader answers");
+        drop(nodes);
+
+        let new = Sites::new(2);
+        let calls = [0, 1].map(|site| setup::<Stamp<true>>(&new, site).restore(&backup, &new.urls));
+        for node in &calls.map(started) {
+            assert_eq!(node.read(|stamp| stamp.0).wait().ok(), Some(time));
+        }
+    }
+}
+
+#[test]
+fn the_finding_against_a_leader_ends_with_its_term_or_with_an_equal_hash() {
+    let sites = Sites::new(3);
+    let nodes = all_different(&sites, 3);
+    let next = (until_only_the_leader_answers(&nodes) + 1) % 3;
+
+    let successor = nodes[next].handle().id();
+    wait_for("V13: the answers of the next leader", || {
+        let _ = nodes[leader(&nodes)].handle().transfer_leader(successor).wait();
+        nodes[next].read(|_| ()).wait().ok()
     });
-    assert_eq!(healthy.read(|account| account.0).wait().ok(), Some(-50), "V13");
-    assert_eq!(odd.read(|account| account.0).wait().ok(), Some(0), "V13");
+    let leader = until_only_the_leader_answers(&nodes);
+
+    nodes[leader].propose(7).wait().expect("it is applied");
+    for node in &nodes {
+        wait_for("V13: the end of the finding", || node.read(|stamp| stamp.0).wait().ok());
+    }
 }
 
 /// A set that is written as one text. With `SHUFFLES`, that ends with whichever element a hash set yields first.

@@ -18,6 +18,7 @@ mod reports;
 mod rescue;
 mod shared_clones;
 mod simulation;
+mod snapshot_faults;
 mod snapshots;
 mod start;
 mod strangers;

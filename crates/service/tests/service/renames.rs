@@ -1,6 +1,7 @@
 //! A renamed field keeps its value on old members and through a rollback, and an upgrade that cannot be checked does
 //! not start (V8).
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use oarlock_service::{Error, Node, Service};
@@ -105,6 +106,36 @@ fn commands_wait_for_the_new_version_once_stored_data_shows_an_alias() {
         new.propose(command()).wait().expect("the version rises");
         assert_eq!(new.cluster_version(), 1);
     }
+}
+
+/// A command with an id, as the guide advises for retries.
+#[derive(Clone, Serialize, Deserialize)]
+struct Request<N> {
+    id: u8,
+    operation: Operation<N>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+enum Operation<N> {
+    Add { amounts: BTreeMap<String, N> },
+    Visit { amounts: u8 },
+}
+
+#[test]
+fn a_changed_kind_of_value_holds_back_only_the_commands_that_have_it() {
+    fn add<N>(key: &str, amount: N) -> Request<N> {
+        Request { id: 1, operation: Operation::Add { amounts: [(key.into(), amount)].into() } }
+    }
+    let sites = Sites::new(1);
+    let old = sites.found::<List<Request<u64>, 0>>(1).remove(0);
+    old.propose(add("ann", 1)).wait().expect("it is applied");
+    drop(old);
+
+    let new = held::<List<Request<u128>, 1>>(&sites).expect("it starts");
+    let visit = Request { id: 2, operation: Operation::Visit { amounts: 1 } };
+    new.with_timeout(BOUND / 4).propose(visit).wait().expect("V8: it has not changed");
+    let changed = new.with_timeout(Duration::from_millis(500)).propose(add("bob", 2)).wait();
+    assert!(matches!(changed, Err(Error::Version { needed: 1, .. })), "V8: {changed:?}");
 }
 
 #[test]

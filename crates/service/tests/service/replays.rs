@@ -98,6 +98,53 @@ fn a_fix_that_changes_old_commands_does_not_start_and_the_earlier_program_does()
     }
 }
 
+/// The regular comparison is a minute away, and a snapshot has covered all earlier commands.
+#[test]
+fn a_graceful_stop_leaves_a_hash_for_the_next_replay() {
+    for members in [1, 3] {
+        let sites = Sites::new(members);
+        let old = start_with_long_waits(&sites);
+        old[0].propose(100).wait().expect("it is applied");
+        old[0].handle().snapshot_now(BOUND).wait().expect("a snapshot");
+        old[0].propose(-150).wait().expect("it is applied");
+
+        old[0].stop().wait().expect("it stops");
+        drop(old);
+        let fixed = sites.at::<Account<true>>(0).found(&sites.urls).wait();
+        assert!(matches!(fixed, Err(Error::Replay { .. })), "V14: {fixed:?}");
+    }
+}
+
+/// A stop waits for its hash for an election timeout, which a busy machine must not use up.
+fn start_with_long_waits(sites: &Sites) -> Vec<Node<Account<false>>> {
+    let setup = |site| sites.at(site).config(|config| config.election_ticks(100));
+    let calls: Vec<_> = (0..sites.urls.len()).map(|site| setup(site).found(&sites.urls)).collect();
+    let nodes: Vec<_> = calls.into_iter().map(started).collect();
+    wait_for("the level", || (nodes[0].handle().levels().library >= 2).then_some(()));
+    nodes
+}
+
+#[test]
+fn a_stop_compares_only_after_a_command_and_ends_without_a_majority() {
+    let last_index = |sites: &Sites| {
+        let log = WalOptions::new(sites.dir(0)).open().expect("the member is stopped");
+        log.state().expect("readable").last_index
+    };
+    let sites = Sites::new(1);
+    let idle = start::<Account<false>>(&sites).remove(0);
+    apply_and_compare(std::slice::from_ref(&idle), 1);
+    until_idle(&idle);
+    let before = idle.handle().status().last_index;
+    idle.stop().wait().expect("it stops");
+    assert_eq!(last_index(&sites), before, "V14: the state was compared already");
+
+    let sites = Sites::new(2);
+    let mut nodes = sites.found::<Account<false>>(2);
+    nodes[0].propose(1).wait().expect("it is applied");
+    nodes.pop();
+    nodes[0].stop().wait().expect("V14: it does not wait for ever");
+}
+
 #[test]
 fn the_call_that_the_error_names_accepts_that_replay_and_no_later_one() {
     let sites = Sites::new(1);
@@ -121,8 +168,10 @@ fn append_answer(sites: &Sites, member: u64, unordered: Option<u64>) {
     let mut log = WalOptions::new(sites.dir(0)).open().expect("the member is stopped");
     let state = log.state().expect("readable");
     let index = state.last_index + 1;
-    let steps =
-        [ComparisonStep::Begin, ComparisonStep::Answer { index, fingerprint: 1, unordered }];
+    let steps = [
+        ComparisonStep::Begin,
+        ComparisonStep::Answer { index, fingerprint: 1, unordered, decides_in: None },
+    ];
 
     let entries = (index..).zip(steps).map(|(index, step)| {
         let id = ProposalId { origin: member, incarnation: 1, sequence: 1000 + index };

@@ -61,7 +61,7 @@ fn a_changed_type_and_a_default_from_the_clock_are_each_warned_of_once_per_start
         for _ in 0..2 {
             let new = started(sites.at::<Counter<New, 71>>(0).max_version(70).found(&sites.urls));
             assert_eq!(new.read(|counter| counter.0).wait().ok(), Some(3));
-            for text in ["a value in `amount` as another kind", "reads a clock"] {
+            for text in ["commands that have `amount` wait", "reads a clock"] {
                 let warnings = reports::take(&["version 71", text]);
                 assert_eq!(warnings.len(), 1, "V8: {text}: {warnings:?}");
             }

@@ -83,8 +83,10 @@ pub enum ComparisonStep {
         index: u64,
         /// The hash of the member's state at that entry.
         fingerprint: u64,
-        /// A service's second hash, which ignores the order of sequences. Earlier releases skip it.
+        /// A service's second hash, which ignores the order of sequences and the spelling of numbers and instants.
         unordered: Option<u64>,
+        /// The term in which a service's member leads, if its state is to decide where no majority agrees.
+        decides_in: Option<u64>,
     },
 }
 
@@ -127,8 +129,11 @@ struct Step {
     index: u64,
     #[prost(fixed64, tag = "2")]
     fingerprint: u64,
-    #[prost(fixed64, optional, tag = "3")]
+    /// Field 3 held a hash that told spellings apart. Its readers would take this one for a proof of a difference.
+    #[prost(fixed64, optional, tag = "4")]
     unordered: Option<u64>,
+    #[prost(uint64, optional, tag = "5")]
+    decides_in: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -191,8 +196,8 @@ impl Payload {
             Self::Comparison { id, step } => {
                 let step = match *step {
                     ComparisonStep::Begin => Step::default(),
-                    ComparisonStep::Answer { index, fingerprint, unordered } => {
-                        Step { index, fingerprint, unordered }
+                    ComparisonStep::Answer { index, fingerprint, unordered, decides_in } => {
+                        Step { index, fingerprint, unordered, decides_in }
                     }
                 };
                 framed(COMPARISON, *id, &step.encode_to_vec())
@@ -246,9 +251,9 @@ impl Payload {
         }
 
         if kind == COMPARISON {
-            let Step { index, fingerprint, unordered } =
+            let Step { index, fingerprint, unordered, decides_in } =
                 Step::decode(data).map_err(|error| HeaderError::Comparison(error.to_string()))?;
-            let answer = ComparisonStep::Answer { index, fingerprint, unordered };
+            let answer = ComparisonStep::Answer { index, fingerprint, unordered, decides_in };
             let step = if index == 0 { ComparisonStep::Begin } else { answer };
             return Ok(Self::Comparison { id, step });
         }

@@ -11,6 +11,7 @@ use oarlock_wire::ComparisonStep;
 
 use super::handoff::{Apply, ApplyQueue};
 use crate::driver::state::NodeState;
+use crate::driver::state::service::Authority;
 use crate::log;
 
 /// A comparison for which the state machine is to give a fingerprint.
@@ -34,6 +35,8 @@ impl<R> ApplyQueue<R> {
         let request = FingerprintRequest { index, machine_level, is_replay: false };
 
         if matches!(step, ComparisonStep::Begin) {
+            self.judge_by_leader(); // the comparison before gets no more answers
+            self.deciding_leader = None;
             if let Some(service) = &self.shared.service {
                 service.has_uncompared_command.store(false, Ordering::Relaxed);
                 service.wants_comparison.fetch_and(index <= self.compared, Ordering::Relaxed);
@@ -42,6 +45,11 @@ impl<R> ApplyQueue<R> {
                 check.cluster = Cluster::clone(&self.applier.members().cluster);
                 self.replay_request = Some(FingerprintRequest { is_replay: true, ..request });
             }
+        }
+        if let ComparisonStep::Answer { index, .. } = step
+            && let Some(service) = self.shared.service.as_ref().filter(|_| by == self.shared.id)
+        {
+            service.settle_hash(index);
         }
         if index <= self.compared {
             return;
@@ -55,7 +63,11 @@ impl<R> ApplyQueue<R> {
                 }
                 self.fingerprints.begin(index, term, &self.applier.members().cluster)
             }
-            ComparisonStep::Answer { index, fingerprint, unordered } => {
+            ComparisonStep::Answer { index, fingerprint, unordered, decides_in } => {
+                if let Some(term) = decides_in.filter(|_| index == self.fingerprints.known().index)
+                {
+                    self.deciding_leader = Some((by, term));
+                }
                 let found =
                     self.fingerprints.add(index, by, Hashes { ordered: fingerprint, unordered });
                 is_order = self.fingerprints.are_equal_but_for_order();
@@ -72,7 +84,27 @@ impl<R> ApplyQueue<R> {
             && let Some(own) = self.fingerprints.of(self.shared.id)
             && let Some(agrees) = self.fingerprints.is_of_majority(own)
         {
-            service.judge(self.fingerprints.known().index, agrees);
+            service.judge(self.fingerprints.known().index, Authority::Majority, agrees);
+        }
+        if self.fingerprints.is_complete() {
+            self.judge_by_leader();
+        }
+    }
+
+    /// Lets the leader's state decide a service's comparison in which no majority agrees (V13).
+    fn judge_by_leader(&self) {
+        let unordered = |member| self.fingerprints.of(member)?.unordered;
+        if let Some(service) = &self.shared.service
+            && let Some((leader, term)) = self.deciding_leader
+            && leader != self.shared.id
+            && !self.fingerprints.has_majority()
+            && let Some((own, leaders)) = unordered(self.shared.id).zip(unordered(leader))
+        {
+            service.judge(
+                self.fingerprints.known().index,
+                Authority::Leader { term },
+                own == leaders,
+            );
         }
     }
 
@@ -97,11 +129,14 @@ impl<R> Apply<'_, R> {
         self.queue.replay_request.take().or_else(|| self.queue.fingerprint_request.take())
     }
 
-    /// Warns once that this member is set to compare its state, and cannot.
-    pub(crate) fn warn_of_no_fingerprint(&mut self) {
+    /// The state machine gives no fingerprint at the entry `index`. That is usual for a service during an upgrade.
+    /// Another member warns once if it is set to compare its state.
+    pub(crate) fn note_no_fingerprint(&mut self, index: u64) {
         let shared = &self.queue.shared;
-        let is_expected = shared.service.is_some() || shared.config.comparison_interval.is_zero();
-        if is_expected || self.queue.has_warned_of_no_fingerprint {
+        if let Some(service) = &shared.service {
+            return service.settle_hash(index);
+        }
+        if shared.config.comparison_interval.is_zero() || self.queue.has_warned_of_no_fingerprint {
             return;
         }
 
@@ -119,8 +154,9 @@ impl<R> Apply<'_, R> {
 }
 
 /// The cause of a difference that only the ordered hash shows.
-pub(super) const ORDER: &str = "only in the order of a list. If a hash map or set is written as a list, they are \
-    equal: sort that list. Otherwise `apply` depends on the order of one, or has changed";
+pub(super) const ORDER: &str = "only in the order of a list, or in the spelling of a number or a time. If a hash map \
+    or set is written as a list, they are equal: sort that list. So they are if a decimal has other zeros, or a time \
+    another zone: normalize it. Otherwise `apply` depends on the order of a hash map or set, or has changed";
 
 fn report(shared: &NodeState, difference: &Difference, is_order: bool) {
     let Difference { index, members, unanswered, .. } = difference;

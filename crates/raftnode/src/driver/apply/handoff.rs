@@ -115,6 +115,8 @@ pub struct ApplyQueue<R> {
     /// The machine's level for the step that was pulled last, and for what follows it.
     pub(super) machine_level: u32,
     pub(super) fingerprints: Fingerprints,
+    /// The leader whose answer decides the present comparison if no majority agrees, and its term.
+    pub(super) deciding_leader: Option<(u64, u64)>,
     /// The last entry of the log at the start. Comparisons up to there were evaluated before.
     pub(super) compared: u64,
     /// The last comparison that was pulled and not taken, with the machine's level at its entry.
@@ -329,6 +331,7 @@ impl<R> ApplyQueue<R> {
             machine_level,
             applier,
             fingerprints: Fingerprints::default(),
+            deciding_leader: None,
             compared: recovered.last_index,
             fingerprint_request: None,
             replay_check: None,

@@ -14,7 +14,7 @@ use raft::eraftpb::EntryType;
 
 use super::comparison::ORDER;
 use crate::driver::state::NodeState;
-use crate::driver::state::service::{Hashing, ServiceState};
+use crate::driver::state::service::{Authority, Hashing, ServiceState};
 use crate::log;
 
 /// Bytes of the log that are read at a time.
@@ -49,7 +49,7 @@ impl ReplayCheck {
                 if entry.get_entry_type() == EntryType::EntryNormal
                     && !is_command(&entry)
                     && let Ok(Payload::Comparison { id, step }) = Payload::from_entry(entry)
-                    && let ComparisonStep::Answer { index, fingerprint, unordered } = step
+                    && let ComparisonStep::Answer { index, fingerprint, unordered, .. } = step
                 {
                     answers.push((index, (id.origin, Hashes { ordered: fingerprint, unordered })));
                 }
@@ -94,7 +94,8 @@ impl ReplayCheck {
         let mended = state.differs().then_some((shared.id, replayed));
         let agrees = self.comparison(mended).is_of_majority(replayed);
         if agrees == Some(false) {
-            service.judge(index, false); // the member may have ended before it had tested its hash
+            // The member may have ended before it had tested its hash.
+            service.judge(index, Authority::Majority, false);
         }
         if replayed.ordered == before.ordered {
             return Ok(());

@@ -2,7 +2,6 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 
 use oarlock_core::driver::apply::{Machine, Step};
@@ -132,7 +131,7 @@ fn apply_steps<S: StateMachine>(
             match (hashing(&mut machine.state, apply.shared()), check) {
                 (Some(own), None) => fingerprint::answer(apply.shared(), asked.index, own),
                 (Some(own), Some(check)) => check.judge(apply.shared(), own)?,
-                (None, _) => apply.warn_of_no_fingerprint(),
+                (None, _) => apply.note_no_fingerprint(asked.index),
             }
         }
 
@@ -144,7 +143,7 @@ fn apply_steps<S: StateMachine>(
             answer_held(apply.queue, held); // also after an error: these commands have taken effect
             applied?;
             if let Some(service) = &apply.shared().service {
-                service.has_uncompared_command.store(true, Ordering::Relaxed);
+                service.note_command(apply.queue.applied());
             }
         } else {
             return end_batch(machine, apply);

@@ -26,8 +26,7 @@ impl<R: Send + 'static> NodeHandle<R> {
             (!transfer_timeout.is_zero()).then(|| self.shared().after(transfer_timeout));
         self.shared().inbox.control(Control::Stop { transfer_until });
 
-        let timeout = self.shared().config.stop_timeout.saturating_add(transfer_timeout);
-        self.until_end().by(self.shared().after(timeout))
+        self.until_end().by(self.shared().after(self.node.time_to_stop(transfer_timeout)))
     }
 
     /// Resolves when the node has ended, by itself or by [`shutdown`](Self::shutdown), and its log is closed. It
@@ -49,7 +48,7 @@ impl<R> Running<R> {
 
         let transfer_timeout = transfer_until
             .map_or(Duration::ZERO, |until| until.saturating_duration_since(self.shared.now()));
-        let timeout = self.shared.config.stop_timeout.saturating_add(transfer_timeout);
+        let timeout = self.time_to_stop(transfer_timeout);
         let end = self.shared.wait(timeout, |published| published.end.clone());
         let Some(end) = end else {
             let me = self.shared.own_label(); // the caller's thread is in no scope
@@ -62,6 +61,14 @@ impl<R> Running<R> {
 
         self.join_threads();
         end
+    }
+
+    /// How long a stop may take. Before the transfer of its leadership, a service waits for its last hash (V14).
+    fn time_to_stop(&self, transfer_timeout: Duration) -> Duration {
+        let config = &self.shared.config;
+        let awaits_hash = self.shared.service.is_some() && !transfer_timeout.is_zero();
+        let hash_timeout = if awaits_hash { config.election_timeout() } else { Duration::ZERO };
+        config.stop_timeout.saturating_add(hash_timeout).saturating_add(transfer_timeout)
     }
 
     /// Joins the threads of a node that has ended, which are about to end too. This one may be among them, if a

@@ -9,6 +9,7 @@ use oarlock_wire::{ComparisonStep, Forward, ForwardKind, Payload};
 
 use super::Node;
 use crate::driver::state::NodeState;
+use crate::driver::state::service::ServiceWatch;
 
 /// The most attempts to get a fingerprint into the log. After that, the node waits for the next comparison.
 const TRIES: u32 = 5;
@@ -66,10 +67,32 @@ impl Node {
             || service
                 .is_some_and(|service| service.has_uncompared_command.load(Ordering::Relaxed));
         let leads = self.core.vitals().role == Role::Leader;
-        let has_level = self.core.level_upgrades().applied().library >= COMPARISON_LEVEL;
-        if leads && is_useful && has_level {
+        if leads && is_useful && self.has_comparison_level() {
             self.propose_step(ComparisonStep::Begin);
         }
+    }
+
+    fn has_comparison_level(&self) -> bool {
+        self.core.level_upgrades().applied().library >= COMPARISON_LEVEL
+    }
+
+    /// Asks for a comparison before a graceful stop, if no hash in the log covers a service's last command (V14).
+    /// Returns the index of that command.
+    pub(super) fn begin_last_comparison(&mut self) -> Option<u64> {
+        let command = self.shared.service.as_ref()?.last_command();
+        let can_compare = !self.shared.config.comparison_interval.is_zero()
+            && self.core.vitals().leader != 0
+            && self.has_comparison_level();
+        if !can_compare || !self.lacks_hash(command) {
+            return None;
+        }
+
+        self.propose_step(ComparisonStep::Begin);
+        Some(command)
+    }
+
+    pub(super) fn lacks_hash(&self, index: u64) -> bool {
+        self.shared.service.as_ref().is_some_and(|service| service.lacks_hash(index))
     }
 
     /// Asks for the comparison that a service wants, and hands the leadership over if its state differs (V13).
@@ -77,6 +100,7 @@ impl Node {
         let Some(service) = &self.shared.service else { return };
         let is_wanted = service.wants_comparison.load(Ordering::Relaxed);
         let vitals = self.core.vitals();
+        service.follow_term(vitals.term);
         if vitals.role != Role::Leader {
             self.comparisons.next_handover = now;
         }
@@ -106,7 +130,8 @@ impl Node {
             Some(OwnFingerprint { index, value, tries: 0, due: self.shared.now() });
     }
 
-    /// Proposes this member's fingerprint until the log holds it, unless the next comparison begins before.
+    /// Proposes this member's fingerprint until the log holds it, unless the next comparison begins before. A member
+    /// that stops needs it for its replay even then, since members that stop together each begin one.
     pub(super) fn propose_fingerprint(&mut self, now: Instant) {
         let Some(own) = self.comparisons.fingerprint.take_if(|own| own.due <= now) else { return };
 
@@ -114,9 +139,19 @@ impl Node {
             let known = &published.comparison;
             known.index == own.index && !known.answered.contains(&self.shared.id)
         });
-        if is_missing && own.tries < TRIES {
+        let is_last = self.ending.last_hash.is_some() && self.lacks_hash(own.index);
+        if (is_missing || is_last) && own.tries < TRIES {
+            let service = self.shared.service.as_deref();
+            let decides_in =
+                self.core.leads_in().filter(|_| service.is_some_and(ServiceWatch::may_decide));
             let Hashes { ordered: fingerprint, unordered } = own.value;
-            self.propose_step(ComparisonStep::Answer { index: own.index, fingerprint, unordered });
+            self.propose_step(ComparisonStep::Answer {
+                index: own.index,
+                fingerprint,
+                unordered,
+                decides_in,
+            });
+
             let due = self.shared.after(self.shared.config.effective_request_timeout());
             self.comparisons.fingerprint =
                 Some(OwnFingerprint { tries: own.tries + 1, due, ..own });

@@ -7,8 +7,20 @@ use oarlock_core::NodeEnd;
 /// How long a removed node keeps running, so that its last messages and the answers to them arrive, as in etcd.
 const LINGER: Duration = Duration::from_secs(1);
 
+/// The wait for a hash in the log, with which the next start checks its replay (V14).
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LastHash {
+    /// The index of the command that the hash has to cover.
+    pub(super) command: u64,
+    pub(super) until: Instant,
+    /// The time for the transfer of the leadership, which begins afterwards.
+    pub(super) transfer_timeout: Duration,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Ending {
+    /// Set while a graceful stop waits for a service's last hash.
+    pub(super) last_hash: Option<LastHash>,
     /// Set while the node transfers its leadership before it stops: it stops at this time at the latest.
     pub(super) hand_over_until: Option<Instant>,
     /// Set when this member was removed: the node ends at this time, or up to half of `LINGER` earlier if everything is
@@ -34,9 +46,9 @@ impl Ending {
         self.end.take()
     }
 
-    /// Whether the node will end after a transfer of its leadership, or after its removal.
+    /// Whether the node will end after its last hash, a transfer of its leadership, or its removal.
     pub(super) const fn is_planned(&self) -> bool {
-        self.hand_over_until.is_some() || self.is_removed()
+        self.last_hash.is_some() || self.hand_over_until.is_some() || self.is_removed()
     }
 
     pub(super) const fn is_removed(&self) -> bool {

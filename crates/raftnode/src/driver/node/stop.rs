@@ -11,6 +11,7 @@ use oarlock_core::util::hex::Hex;
 use oarlock_core::{Event, NodeEnd, ProposeError, ReadError, Role, TransferError};
 use oarlock_transport::Transport;
 
+use super::ending::LastHash;
 use super::{Node, Threads, status};
 use crate::driver::inbox::input::Data;
 use crate::log;
@@ -18,6 +19,33 @@ use crate::log;
 impl Node {
     pub(super) fn on_stop(&mut self, transfer_until: Option<Instant>) {
         let Some(until) = transfer_until else { return self.ending.end(NodeEnd::Stopped) };
+        if self.ending.last_hash.is_some() {
+            return;
+        }
+
+        if !self.ending.is_planned()
+            && let Some(command) = self.begin_last_comparison()
+        {
+            self.ending.last_hash = Some(LastHash {
+                command,
+                until: self.shared.after(self.shared.config.election_timeout()),
+                transfer_timeout: until.saturating_duration_since(self.shared.now()),
+            });
+        } else {
+            self.stop_after_hand_over(until);
+        }
+    }
+
+    /// Goes on with a graceful stop once the last hash is in the log, or the time for it is up.
+    pub(super) fn end_wait_for_last_hash(&mut self, now: Instant) {
+        let Some(wait) = self.ending.last_hash else { return };
+        if now >= wait.until || !self.lacks_hash(wait.command) {
+            self.ending.last_hash = None;
+            self.stop_after_hand_over(self.shared.after(wait.transfer_timeout));
+        }
+    }
+
+    fn stop_after_hand_over(&mut self, until: Instant) {
         let has_successor = self.hand_over();
         if has_successor {
             self.ending.hand_over_until = Some(until);

@@ -41,6 +41,7 @@ impl Node {
         wake_by(self.out.snapshots.next_due());
         wake_by(self.early_election.map(|_| now + EARLY_ELECTION_POLL));
         wake_by(self.listens_until);
+        wake_by(self.ending.last_hash.map(|wait| wait.until));
         wake_by(self.ending.hand_over_until);
         wake_by(self.ending.is_removed().then(|| now + EARLY_ELECTION_POLL));
         wake_by(stall.filter(|at| *at > now && !self.ticker.is_inert()));
@@ -74,6 +75,7 @@ impl Node {
         self.propose_fingerprint(now);
         self.attend_to_service(now);
 
+        self.end_wait_for_last_hash(now);
         if let Some(until) = self.ending.hand_over_until {
             if now >= until || self.core.vitals().role != Role::Leader {
                 self.ending.end(NodeEnd::Stopped);

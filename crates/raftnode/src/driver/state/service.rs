@@ -1,9 +1,9 @@
-//! What a node knows of a service's state, and how it finds that this state differs from the majority's (V13).
+//! What a node knows of a service's state, and how it finds that this state differs from the others' (V13).
 //!
 //! A mismatch alone proves nothing, because equal states may have different hashes. So a member that is named asks for
 //! another comparison at once, and tests whether its hash at that entry is steady.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use oarlock_core::driver::Hashes;
@@ -44,6 +44,9 @@ pub trait ServiceState: Send + Sync {
 
     /// Records that finding, or its end.
     fn set_differs(&self, differs: bool);
+
+    /// Notes that the state differs from the leader's where no majority agrees, or that this finding has ended.
+    fn set_differs_from_leader(&self, differs: bool);
 }
 
 /// The node's side of a service.
@@ -52,11 +55,56 @@ pub(crate) struct ServiceWatch {
     state: Weak<dyn ServiceState>,
     /// Whether a command was applied since the last comparison began.
     pub(crate) has_uncompared_command: AtomicBool,
+    /// The index of the last command that was applied since the start.
+    last_command: AtomicU64,
+    /// The last comparison for which this member's answer was applied, or for which it has no hash.
+    settled_hash: AtomicU64,
     /// Whether this member needs a comparison before the next regular one.
     pub(crate) wants_comparison: AtomicBool,
     /// Whether a test has failed. Such a state is tested again and again, and would pass one test by chance.
     was_unsteady: AtomicBool,
-    suspicion: Mutex<Suspicion>,
+    inquiry: Mutex<Inquiry>,
+}
+
+/// Whose state decides a comparison. The verdict of a majority outranks a leader's.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Authority {
+    Leader { term: u64 },
+    Majority,
+}
+
+struct Inquiry {
+    suspicion: Suspicion,
+    /// This member's term. The verdict of an earlier leader counts for nothing.
+    term: u64,
+    /// Whether the state was found to differ from that of this term's leader.
+    differs_from_leader: bool,
+}
+
+impl Inquiry {
+    fn is_in_force(&self, authority: Authority) -> bool {
+        authority >= Authority::Leader { term: self.term }
+    }
+
+    fn set_differs_from_leader(&mut self, state: &dyn ServiceState, differs: bool) {
+        if std::mem::replace(&mut self.differs_from_leader, differs) != differs {
+            state.set_differs_from_leader(differs);
+        }
+    }
+
+    /// Makes a finding once the hash is steady, and was named.
+    fn conclude(&mut self, state: &dyn ServiceState) {
+        if let Suspicion::Tested { is_steady: Some(true), named_by: Some(authority), .. } =
+            self.suspicion
+            && self.is_in_force(authority)
+        {
+            self.suspicion = Suspicion::None;
+            match authority {
+                Authority::Majority => state.set_differs(true),
+                Authority::Leader { .. } => self.set_differs_from_leader(state, true),
+            }
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -69,7 +117,7 @@ enum Suspicion {
     Tested {
         index: u64,
         is_steady: Option<bool>,
-        is_named: bool,
+        named_by: Option<Authority>,
     },
 }
 
@@ -81,9 +129,15 @@ impl ServiceWatch {
         Self {
             state: Arc::downgrade(state),
             has_uncompared_command: AtomicBool::new(false),
+            last_command: AtomicU64::new(0),
+            settled_hash: AtomicU64::new(0),
             wants_comparison: AtomicBool::new(state.differs()), // its replay may have mended it
             was_unsteady: AtomicBool::new(false),
-            suspicion: Mutex::new(Suspicion::None),
+            inquiry: Mutex::new(Inquiry {
+                suspicion: Suspicion::None,
+                term: 0,
+                differs_from_leader: false,
+            }),
         }
     }
 
@@ -91,12 +145,38 @@ impl ServiceWatch {
         self.state.upgrade()
     }
 
+    /// Whether this member's state decides if it leads, and no majority agrees. It does not once a majority has named it.
+    pub(crate) fn may_decide(&self) -> bool {
+        self.state().is_some_and(|state| !state.differs())
+    }
+
+    pub(crate) fn note_command(&self, index: u64) {
+        self.has_uncompared_command.store(true, Ordering::Relaxed);
+        self.last_command.store(index, Ordering::Relaxed);
+    }
+
+    pub(crate) fn last_command(&self) -> u64 {
+        self.last_command.load(Ordering::Relaxed)
+    }
+
+    /// The log holds this member's hash at the comparison `at`, or there is none to wait for.
+    pub(crate) fn settle_hash(&self, at: u64) {
+        self.settled_hash.fetch_max(at, Ordering::Relaxed);
+    }
+
+    /// Whether no hash of this member covers the entry `index` yet.
+    pub(crate) fn lacks_hash(&self, index: u64) -> bool {
+        self.settled_hash.load(Ordering::Relaxed) < index
+    }
+
     /// Begins to test the hash at the comparison `at`, if a test is due.
     pub(crate) fn begin_test(&self, at: u64) -> Option<SteadinessTest> {
         let state = self.state()?;
-        let mut suspicion = self.suspicion.lock();
-        (*suspicion == Suspicion::Named).then(|| {
-            *suspicion = Suspicion::Tested { index: at, is_steady: None, is_named: false };
+        let mut inquiry = self.inquiry.lock();
+        (inquiry.suspicion == Suspicion::Named).then(|| {
+            inquiry.suspicion = Suspicion::Tested { index: at, is_steady: None, named_by: None };
+            drop(inquiry); // the state is encoded next
+
             let test = state.steadiness_test();
             let rounds = if self.was_unsteady.load(Ordering::Relaxed) { 3 } else { 1 };
             Box::new(move |hash| (0..rounds).all(|_| test(hash))) as SteadinessTest
@@ -106,48 +186,77 @@ impl ServiceWatch {
     /// This member has not taken part in a comparison.
     pub(crate) fn note_missed_comparison(&self) {
         self.wants_comparison
-            .fetch_or(*self.suspicion.lock() == Suspicion::Named, Ordering::Relaxed);
+            .fetch_or(self.inquiry.lock().suspicion == Suspicion::Named, Ordering::Relaxed);
     }
 
     pub(crate) fn end_test(&self, at: u64, result: bool) {
-        let mut suspicion = self.suspicion.lock();
-        if let Suspicion::Tested { index, is_steady, .. } = &mut *suspicion
+        let Some(state) = self.state() else { return };
+        let mut inquiry = self.inquiry.lock();
+        if let Suspicion::Tested { index, is_steady, .. } = &mut inquiry.suspicion
             && *index == at
         {
             *is_steady = Some(result);
             self.was_unsteady.fetch_or(!result, Ordering::Relaxed);
-            self.conclude(*suspicion);
+            inquiry.conclude(&*state);
         }
     }
 
-    /// Takes the verdict of the comparison `at`: whether this member has the state of the majority.
-    pub(crate) fn judge(&self, at: u64, agrees: bool) {
+    /// Takes the verdict of the comparison `at`: whether this member has the state of the `authority`.
+    pub(crate) fn judge(&self, at: u64, authority: Authority, agrees: bool) {
         let Some(state) = self.state() else { return };
-        let mut suspicion = self.suspicion.lock();
-        match &mut *suspicion {
-            _ if agrees => {
-                *suspicion = Suspicion::None;
+        let mut inquiry = self.inquiry.lock();
+        let is_by_majority = authority == Authority::Majority;
+        if !inquiry.is_in_force(authority) {
+            return;
+        }
+        if agrees {
+            inquiry.suspicion = Suspicion::None;
+            inquiry.set_differs_from_leader(&*state, false);
+            if is_by_majority {
                 state.set_differs(false);
             }
-            _ if state.differs() => {}
+            return;
+        }
+        if state.differs() || inquiry.differs_from_leader && !is_by_majority {
+            return;
+        }
+
+        match &mut inquiry.suspicion {
             Suspicion::Named => {}
             Suspicion::Tested { index, is_steady: Some(false), .. } if *index < at => {
-                *suspicion = Suspicion::Named;
+                inquiry.suspicion = Suspicion::Named;
             }
-            Suspicion::Tested { index, is_named, .. } => *is_named |= *index <= at,
+            Suspicion::Tested { index, named_by, .. } if *index <= at => {
+                *named_by = Some(authority).max(*named_by);
+            }
+            Suspicion::Tested { .. } => {}
             Suspicion::None => {
-                *suspicion = Suspicion::Named;
+                inquiry.suspicion = Suspicion::Named;
                 self.wants_comparison.store(true, Ordering::Relaxed);
             }
         }
-        self.conclude(*suspicion);
+        inquiry.conclude(&*state);
     }
 
-    fn conclude(&self, suspicion: Suspicion) {
-        if let Suspicion::Tested { is_steady: Some(true), is_named: true, .. } = suspicion
+    /// Ends the finding of an earlier term's leader. The next leader's first comparison can renew it.
+    ///
+    /// The node's thread calls this in each pass. It leaves the work to a later pass while another thread stores a
+    /// finding (O12).
+    pub(crate) fn follow_term(&self, term: u64) {
+        let Some(mut inquiry) = self.inquiry.try_lock().filter(|inquiry| inquiry.term < term)
+        else {
+            return;
+        };
+        inquiry.term = term;
+
+        if inquiry.differs_from_leader
             && let Some(state) = self.state()
         {
-            state.set_differs(true);
+            inquiry.suspicion = Suspicion::Named;
+            inquiry.set_differs_from_leader(&*state, false);
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

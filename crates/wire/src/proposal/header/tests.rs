@@ -81,15 +81,26 @@ fn the_bytes_are_as_documented() {
     assert_eq!(levels.encode(), b"\x03\x08\x01\x10\xac\x02".as_slice());
     assert_eq!(Payload::decode(&levels.encode()), Ok(levels));
 
-    let answer = |unordered| ComparisonStep::Answer { index: 300, fingerprint: 7, unordered };
+    let answer = |unordered, decides_in| ComparisonStep::Answer {
+        index: 300,
+        fingerprint: 7,
+        unordered,
+        decides_in,
+    };
     let answer_bytes = &b"\x08\xac\x02\x11\x07\0\0\0\0\0\0\0"[..];
     let comparison_header = &b"\x04\x01\0\0\0\0\0\0\0\x01\x01"[..];
-    let of_service = [answer_bytes, b"\x19\x09\0\0\0\0\0\0\0"].concat();
+    let of_service = [answer_bytes, b"\x21\x09\0\0\0\0\0\0\0"].concat();
+    let of_leader = [&of_service[..], b"\x28\x05"].concat();
+
+    let with_field_3 = [comparison_header, answer_bytes, b"\x19\x09\0\0\0\0\0\0\0"].concat();
+    let without_proof = Payload::Comparison { id, step: answer(None, None) };
+    assert_eq!(Payload::decode(&with_field_3.into()), Ok(without_proof), "V13");
 
     for (step, bytes) in [
         (ComparisonStep::Begin, &b""[..]),
-        (answer(None), answer_bytes),
-        (answer(Some(9)), &of_service),
+        (answer(None, None), answer_bytes),
+        (answer(Some(9), None), &of_service),
+        (answer(Some(9), Some(5)), &of_leader),
     ] {
         let compared = Payload::Comparison { id, step };
         let expected = [comparison_header, bytes].concat();
