@@ -36,6 +36,8 @@
 //!           ascending; at most 1,024, with keys cut to 256 bytes
 //! ```
 //!
+//! A revision that the store has skipped to has one range, whose keys are both empty.
+//!
 //! At `Level::Users` the format is 4. It is format 3 with one record before the footer:
 //!
 //! ```text

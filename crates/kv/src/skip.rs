@@ -1,6 +1,6 @@
 //! Lets a restored or rescued store continue at a later revision.
 
-use crate::{Store, image::MAX_SKIPPED_REVISION};
+use crate::{Store, image::MAX_SKIPPED_REVISION, store::changed_ranges::ChangedRanges};
 
 /// The skip would exceed the highest possible revision: skip fewer revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,6 +24,9 @@ impl Store {
     /// skip beyond the revisions that the clients know, they are told that their revision is compacted, and read all
     /// keys again. This is `--bump-revision` and `--mark-compacted` of etcd's tools.
     ///
+    /// A watch may begin at the new revision, since that changed no key. Images record this from
+    /// [`Level::ChangedRanges`](crate::Level::ChangedRanges) on, so [raise](Self::raise) the store before the skip.
+    ///
     /// # Errors
     /// [`TooManyRevisions`]; nothing was changed.
     ///
@@ -43,6 +46,7 @@ impl Store {
         let later = later.filter(|later| *later <= MAX_SKIPPED_REVISION);
         self.revision = later.ok_or(TooManyRevisions { revision, count })?;
         self.forget_history();
+        self.changed_ranges = ChangedRanges::of_skip();
         Ok(())
     }
 }

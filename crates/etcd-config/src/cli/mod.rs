@@ -116,8 +116,8 @@ pub struct PlanFlags {
     #[arg(value_name = "BOOL", default_missing_value = "true", default_value = "false")]
     #[arg(help_heading = UNSAFE)]
     pub keep_cluster_id: bool,
-    /// Let a rescue add this number to the revision, and count all earlier ones as compacted. With 0, the revisions
-    /// that only the lost members knew are given out again [default: 1000000000].
+    /// Let a rescue, or the import of a directory of etcdutl, add this number to the revision, and count all earlier
+    /// ones as compacted. With 0, revisions that clients have seen may be given out again [default: 1000000000].
     #[arg(long, value_name = "N", value_parser = go::number::<u64>, help_heading = UNSAFE)]
     pub(crate) bump_revision: Option<u64>,
     /// Show the plan of a rescue, as text and as JSON, and exit without carrying it out.

@@ -212,6 +212,8 @@ pub struct Config {
     pub host_whitelist: Vec<String>,
     /// The order for a rescue, if there is one.
     pub force_new: Option<ForceNew>,
+    /// The value of `--bump-revision`, if it was given.
+    pub given_bump: Option<u64>,
     /// Whether a rescue asks no other member first.
     pub skip_rescue_check: bool,
     /// Whether this member repairs itself, and replaces others that ask for it.
@@ -369,6 +371,7 @@ impl Config {
             cors_origins: cors_origins(&flags.cors)?,
             host_whitelist: host_whitelist(&flags.host_whitelist),
             force_new: force_new(flags)?,
+            given_bump: flags.plan.bump_revision,
             skip_rescue_check: flags.skip_rescue_check,
             self_repair: flags.self_repair,
             unsafe_no_fsync: flags.unsafe_no_fsync,
@@ -421,6 +424,12 @@ impl Config {
     /// The warnings to log at the start.
     pub fn warnings(&self) -> Vec<String> {
         warnings::warnings(self)
+    }
+
+    /// How many revisions the import of a directory that etcd has restored skips.
+    #[must_use]
+    pub fn import_bump(&self) -> u64 {
+        self.given_bump.unwrap_or(DEFAULT_BUMP)
     }
 
     /// Whether clients that are given no endpoint find the server.
@@ -667,7 +676,6 @@ fn force_new(flags: &ServeFlags) -> Result<Option<ForceNew>, ConfigError> {
         let stray = [
             ("--uncommitted-tail", plan.uncommitted_tail.is_some()),
             ("--keep-cluster-id", plan.keep_cluster_id),
-            ("--bump-revision", plan.bump_revision.is_some()),
             ("--dry-run", plan.dry_run),
             ("--skip-rescue-check", flags.skip_rescue_check),
         ];

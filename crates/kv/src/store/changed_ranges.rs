@@ -50,6 +50,16 @@ impl ChangedRanges {
         Self(ranges.collect())
     }
 
+    /// The ranges of a revision that changed no key: only the empty key, which no watch includes.
+    pub(crate) fn of_skip() -> Self {
+        Self(Arc::new([(Bytes::new(), Bytes::new())]))
+    }
+
+    /// Whether the ranges name a key that can exist.
+    fn has_keys(&self) -> bool {
+        self.0.iter().any(|(_, last)| !last.is_empty())
+    }
+
     fn overlap(&self, span: &Span) -> bool {
         let next = self.0.partition_point(|(_, last)| **last < *bound(&span.from));
         self.0.get(next).is_some_and(|(first, _)| match &span.end {
@@ -64,8 +74,8 @@ impl Store {
     /// The revision that a new watch from `start` is told, if that is too early. After a restore it is the compacted
     /// revision, as in etcd: clients read the keys there, and the next one may not exist yet.
     pub(crate) fn compact_revision_for(&self, start: i64) -> i64 {
-        let is_unknown = self.level() >= crate::Level::History && self.changed_ranges.0.is_empty();
-        if is_unknown && start < self.compacted { self.compacted } else { self.first_change }
+        let is_restored = self.level() >= crate::Level::History && !self.changed_ranges.has_keys();
+        if is_restored && start < self.compacted { self.compacted } else { self.first_change }
     }
 
     /// The first revision that a watch of `span` from `revision` on has to read: the next one, if `revision` was

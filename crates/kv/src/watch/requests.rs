@@ -150,7 +150,7 @@ impl Stream {
         let watch = Watch {
             cursor: Cursor::new(span, next, request),
             number,
-            start,
+            start: request.start_revision,
             is_behind: false,
             ticket: 0,
             splits: request.fragment,

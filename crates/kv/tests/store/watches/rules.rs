@@ -234,3 +234,24 @@ fn a_compaction_at_a_large_deletion_frees_what_that_deleted() {
         assert_eq!(kept > 0, bytes < 65_536, "{kept} bytes");
     }
 }
+
+#[test]
+fn a_watch_begins_at_a_revision_that_was_skipped_to() {
+    let mut script = Script::new(0, Settings::default());
+    script.shared.raise(Level::ChangedRanges);
+    script.run("put a 1");
+    for _ in 0..2 {
+        script.shared.skip_revisions(100).expect("far from the last one");
+    }
+
+    let mut image = Vec::new();
+    script.shared.with(|store| store.write_image(0, &mut image)).expect("memory");
+    script.shared.replace(Store::read_image(&mut &image[..]).expect("as written").0);
+    script.shared.raise(Level::LeaseCheckpoints);
+
+    let begun = script.run("watch a from=202 prev; watch - 0 from=202; read; progress; read");
+    assert_eq!(begun, "0 created @202 | 1 created @202 | -1 @202", "D9");
+    assert_eq!(script.run("put a 2; read"), "0 @203 a=2 (was 1) | 1 @203 a=2");
+    let older = script.run("watch a from=102; read");
+    assert_eq!(older, "2 created @203 | 2 canceled compacted 202 @0", "D9");
+}

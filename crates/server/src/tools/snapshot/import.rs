@@ -25,7 +25,7 @@ use oarlock_raftnode::storage::WalStore;
 
 use super::{
     BackupFile, refused,
-    restore::{cannot, describe_users, levels, sync, warn_of_omissions},
+    restore::{bump, cannot, describe_users, levels, sync, warn_of_omissions},
 };
 use crate::{
     exit::{Failure, Kind},
@@ -52,6 +52,7 @@ impl Import {
     /// There is data of etcd that cannot be imported, or the flags do not fit it.
     pub(crate) fn read(config: &Config) -> Result<Option<Self>, Failure> {
         let Some(RestoredMember { id, cluster }) = etcd_data::to_import(config)? else {
+            warn_of_unused_bump(config);
             return Ok(None);
         };
 
@@ -75,9 +76,12 @@ impl Import {
         }
 
         warn_of_omissions(&restored);
-        let cluster = cluster.bootstrapped_at(levels(Some(config.max_levels), &restored.store)?);
+        let mut store = restored.store;
+        bump(&mut store, config.import_bump(), Some(config.max_levels))?;
+
+        let cluster = cluster.bootstrapped_at(levels(Some(config.max_levels), &store)?);
         let content = content(&database).map_err(|error| refused(&error, &path))?;
-        Ok(Some(Self { id, cluster, store: restored.store, content, database }))
+        Ok(Some(Self { id, cluster, store, content, database }))
     }
 
     /// Bootstraps the member in `log`, which has no owner.
@@ -114,6 +118,8 @@ impl Import {
 /// # Errors
 /// etcd's database is not the one that was imported (exit 64).
 pub(crate) fn check_import(config: &Config) -> Result<(), Failure> {
+    warn_of_unused_bump(config);
+
     let dir = config.member_dir();
     let path = etcd_data::database(&config.data_dir);
     if !etcd_data::is_nested(&config.data_dir) || !path.exists() {
@@ -151,6 +157,17 @@ pub(crate) fn check_import(config: &Config) -> Result<(), Failure> {
         "nothing was changed. To serve the backup, restore it into a new or empty --data-dir. To go on with \
          oarlock's data, move this file away",
     ))
+}
+
+/// Warns of a `--bump-revision` at a start that imports nothing. It is no error: the flag may be left from the import.
+fn warn_of_unused_bump(config: &Config) {
+    if config.given_bump.is_some() && config.force_new.is_none() {
+        log::warn!(
+            target: "oarlock_server::start",
+            "--bump-revision has no effect, because this start neither imports a directory of etcdutl nor has \
+             --force-new-cluster: take it out, or a later rescue will use it"
+        );
+    }
 }
 
 /// Whether `database` has no keys, and no entry was ever applied to it.

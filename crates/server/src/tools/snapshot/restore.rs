@@ -31,6 +31,13 @@ use crate::{
 
 /// The levels of a cluster whose backup has users or roles. Like [`LEVELS`], they are part of the cluster's id.
 const WITH_USERS: Levels = Levels::new(1, 3);
+/// The levels of any other cluster that begins with a bump: the lowest whose images record the skip (D9).
+const WITH_BUMP: Levels = Levels::new(1, 2);
+
+/// The advice for the one case in which the default bump is too small. A backup does not show that case.
+const SECOND_RESTORE: &str = "if clients have used another restore or a rescue since this backup was saved, restore \
+    all members again before you start them, into empty directories, with a larger bump: --bump-revision=2000000000 \
+    after one of those, and a billion more for each further one\n";
 
 /// Bootstraps one member of a new cluster from a backup.
 ///
@@ -70,12 +77,27 @@ pub(crate) fn restore(flags: &RestoreFlags) -> Result<(), Failure> {
     let cluster_id = bootstrapped?;
     target.finish()?;
 
+    let advice = if flags.bump_revision > 0 { SECOND_RESTORE } else { "" };
     print(&format!(
         "restored {keys} keys at revision {revision} to {}, as member {id:x} ({}) of the new cluster {cluster_id:x}\n\
-         {users}",
+         {users}{advice}",
         config.data_dir.display(),
         config.name
     ))
+}
+
+/// Skips `count` revisions of a restored store, at a level that records the skip if `max_levels` allows one.
+pub(super) fn bump(
+    store: &mut oarlock_kv::Store,
+    count: u64,
+    max_levels: Option<Levels>,
+) -> Result<(), Failure> {
+    if count > 0 && max_levels.is_none_or(|limit| limit.covers(WITH_BUMP)) {
+        store.raise(Level::ChangedRanges);
+    }
+    store.skip_revisions(count).map_err(|error| {
+        Failure::from_error(Kind::Usage, &error).help("choose a smaller --bump-revision")
+    })
 }
 
 /// The levels at which the cluster begins with `store`.
@@ -83,7 +105,11 @@ pub(super) fn levels(
     max_levels: Option<Levels>,
     store: &oarlock_kv::Store,
 ) -> Result<Levels, Failure> {
-    let levels = if store.level() >= Level::Users { WITH_USERS } else { LEVELS };
+    let levels = match store.level() {
+        Level::NoHistory | Level::History => LEVELS,
+        Level::ChangedRanges => WITH_BUMP,
+        _ => WITH_USERS,
+    };
     let Some(limit) = max_levels.filter(|limit| !limit.covers(levels)) else {
         return Ok(levels);
     };
@@ -185,11 +211,7 @@ fn read(flags: &RestoreFlags) -> Result<oarlock_kv::Store, Failure> {
     warn_of_omissions(&restored);
 
     let mut store = restored.store;
-    if flags.bump_revision > 0 {
-        store.skip_revisions(flags.bump_revision).map_err(|error| {
-            Failure::from_error(Kind::Usage, &error).help("choose a smaller --bump-revision")
-        })?;
-    }
+    bump(&mut store, flags.bump_revision, flags.max_levels)?;
     Ok(store)
 }
 

@@ -14,7 +14,7 @@ use oarlock_tests::{
 };
 use serde_json::Value;
 
-use super::{BOUND, Etcd, copy, etcd_restore_flags, files, keys, prints, restore_flags, text};
+use super::{BOUND, Etcd, copy, etcd_restore_flags, files, keys, prints, text};
 use crate::sysexits::{EX_CONFIG, EX_TEMPFAIL, EX_USAGE};
 
 /// The name of etcd's only segment.
@@ -74,7 +74,7 @@ fn a_restored_directory_is_imported_once_and_etcds_files_stay() {
         member.flags.extra = vec!["--snapshot-count=5".into()];
         member.start()?;
         assert_eq!(colour(&member)?.as_deref(), Some("green"));
-        assert_eq!(member.client()?.put("colour", "blue")?, 1005, "the revision stays raised");
+        assert_eq!(member.client()?.put("colour", "blue")?, 1_000_001_005, "D9: both bumps count");
         for n in 0..30 {
             member.client()?.put("n", &n.to_string())?;
         }
@@ -110,6 +110,37 @@ fn a_restored_directory_is_imported_once_and_etcds_files_stay() {
         }
         refuses(&mut member, EX_USAGE, "was imported before")
     });
+}
+
+#[test]
+fn an_import_bumps_once_and_a_watch_begins_there_if_the_levels_allow() {
+    let Some(ctl) = require("etcdctl") else { return };
+    for (flag, bumped, is_served) in [
+        ("--snapshot-count=5", 1_000_001_004, true),
+        ("--bump-revision=7", 1011, true),
+        ("--max-levels=1.1", 1_000_001_004, false),
+    ] {
+        scenario("import bumps", |scratch| {
+            let mut member = restored_member(scratch, "m1")?;
+            member.flags.extra = vec![flag.into()];
+            member.start()?;
+            assert_eq!(member.client()?.put("colour", "blue")?, bumped + 1, "D9: {flag}");
+            member.start()?;
+            assert_eq!(member.client()?.put("colour", "red")?, bumped + 2, "D9: {flag}");
+            let is_warned = member.log_text().contains("--bump-revision has no effect");
+            assert_eq!(is_warned, flag.starts_with("--bump"));
+
+            let mut command = Command::new(&ctl);
+            command.env_clear().args(["--endpoints", &member.flags.client_url()]);
+            command.args(["watch", "colour", &format!("--rev={bumped}")]);
+            let watch = Process::spawn("watch", &mut command, &scratch.path().join("watch.log"))?;
+            let seen = eventually("an answer", BOUND, || {
+                ["blue", "compacted"].into_iter().find(|word| watch.log_text().contains(word))
+            })?;
+            assert_eq!(seen == "blue", is_served, "D9: a watch with {flag}");
+            Ok(())
+        });
+    }
 }
 
 #[test]
@@ -315,7 +346,8 @@ fn three_members_follow_etcds_runbook_with_users_and_leases() {
         let granted = etcd.ctl(&["lease", "grant", "3600"])?;
         let lease = granted.split(' ').nth(1).unwrap_or_default();
         etcd.ctl(&["put", "leased", "yes", "--lease", lease])?;
-        let expected = keys(&ctl, &etcd.flags.client_url(), 30)?;
+        let (revision, kvs) = keys(&ctl, &etcd.flags.client_url(), 0)?;
+        let expected = (revision + 1_000_000_000, kvs);
         for line in ["user add root:secret", "auth enable"] {
             etcd.ctl(&line.split(' ').collect::<Vec<_>>())?;
         }
@@ -344,7 +376,8 @@ fn three_members_follow_etcds_runbook_with_users_and_leases() {
 
         // Our own restore makes the same member.
         fs::remove_dir_all(&m3.flags.data_dir)?;
-        prints(&restore_flags(text(&backup), &m3.flags, &m3.flags.peer_url()))?;
+        let printed = prints(&etcd_restore_flags(text(&backup), &m3.flags, &m3.flags.peer_url()))?;
+        assert!(printed.contains("--bump-revision=2000000000"), "{printed}");
         m2.kill();
         cluster.start_all()?;
         let all = cluster.endpoints();
@@ -355,7 +388,7 @@ fn three_members_follow_etcds_runbook_with_users_and_leases() {
         assert!(left.contains("attached keys([leased])"), "{left}");
         for member in &cluster.members {
             let found = eventually("users to be disabled", BOUND, || {
-                keys(&ctl, &member.flags.client_url(), 30).ok()
+                keys(&ctl, &member.flags.client_url(), 0).ok()
             })?;
             assert_eq!(found, expected, "{}", member.flags.name);
         }
