@@ -34,4 +34,4 @@ pub use origin::{Member, Origin};
 pub use restore::{Restored, UsersPolicy, read};
 pub use save::{SaveError, SharedBackup};
 pub use source::{Checksum, Source};
-pub use status::{Status, status};
+pub use status::{Status, revision, status};

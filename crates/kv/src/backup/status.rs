@@ -88,3 +88,27 @@ pub fn status(from: &dyn Source) -> Result<Status, BackupError> {
     status.total_keys = live.len() as u64;
     Ok(status)
 }
+
+/// The revision of the store that a backup holds. It exceeds [`Status::revision`] if etcd has compacted the last change
+/// away. This function keeps no keys in memory, and compares no checksum.
+///
+/// # Errors
+/// [`BackupError`]
+pub fn revision(from: &dyn Source) -> Result<i64, BackupError> {
+    let (len, _) = database_len(from)?;
+    let mut database = Database::open(from, len)?;
+
+    let mut latest = 1; // an empty store
+    for (name, bucket) in database.buckets()? {
+        database.each(&bucket, &mut |key, value| {
+            let is_compaction =
+                name == schema::META.as_bytes() && schema::COMPACTIONS.contains(&key);
+            if name == schema::KEY.as_bytes() || is_compaction {
+                let made = RevisionKey::decode(if is_compaction { value } else { key });
+                latest = made.map_or(latest, |made| latest.max(made.revision));
+            }
+            Ok(())
+        })?;
+    }
+    Ok(latest)
+}

@@ -313,6 +313,7 @@ fn a_backup_names_the_revision_of_its_store_though_no_change_of_it_is_left() {
     let bytes = write(&store);
     let status = backup::status(&&bytes[..]).expect("as written");
     assert_eq!((status.revision, status.total_keys), (102, 1));
+    assert_eq!(backup::revision(&&bytes[..]).expect("as written"), 102);
     assert_eq!(content(&read(&bytes).expect("as written")), content(&store));
 }
 

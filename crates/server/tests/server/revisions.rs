@@ -1,6 +1,7 @@
-//! A backup has every acknowledged write (D8), and neither a restore nor a rescue gives out a revision again (D9).
+//! A backup has every acknowledged write (D8), and replaces no later one (D10). Neither a restore nor a rescue gives
+//! out a revision again (D9).
 
-use std::{path::Path, process::Command, time::Duration};
+use std::{fs, path::Path, process::Command, time::Duration};
 
 use oarlock_tests::{Cluster, Flags, Member, Outcome, eventually, scenario};
 
@@ -64,6 +65,33 @@ fn a_learner_gives_a_backup_after_the_loss_of_all_voters() {
         cluster.members[0].kill();
         let told = format!("{save} --without-leader");
         eventually("D8: a backup", BOUND, || run(scratch.path(), &told).ok())
+    });
+}
+
+#[test]
+fn a_backup_replaces_no_intact_one_with_a_higher_revision() {
+    scenario("backup of an emptied member", |scratch| {
+        let mut cluster = Cluster::start(scratch, 1)?;
+        let member = &mut cluster.members[0];
+        member.client()?.put("k", "v")?;
+        let save = format!("snapshot save b.db --endpoints {}", member.flags.client_url());
+        for _ in 0..2 {
+            assert_eq!(run(scratch.path(), &save), Ok(()), "an equal revision is replaced");
+        }
+        let file = scratch.path().join("b.db");
+        let mut saved = fs::read(&file)?;
+
+        member.kill();
+        fs::remove_dir_all(&member.flags.data_dir)?;
+        member.start()?;
+        let refusal = run(scratch.path(), &save).expect_err("D10");
+        assert!(refusal.contains("revision 2, and the member is only at revision 1"), "{refusal}");
+        assert!(fs::read(&file)? == saved, "D10");
+
+        *saved.last_mut().expect("a checksum") ^= 1;
+        fs::write(&file, saved)?;
+        assert_eq!(run(scratch.path(), &save), Ok(()), "a damaged file is replaced");
+        Ok(())
     });
 }
 

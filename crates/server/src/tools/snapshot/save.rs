@@ -13,7 +13,7 @@ use oarlock_etcd_proto::etcdserverpb::{
     AuthenticateRequest, SnapshotRequest, auth_client::AuthClient,
     maintenance_client::MaintenanceClient,
 };
-use oarlock_kv::auth::AuthError;
+use oarlock_kv::{auth::AuthError, backup};
 use ring::digest;
 use tonic::{
     Code, Request, Status,
@@ -21,7 +21,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use super::secure;
+use super::{BackupFile, secure};
 use crate::{
     exit::{Failure, Kind},
     tools::{
@@ -34,6 +34,8 @@ use crate::{
 const CONNECT: Duration = Duration::from_secs(5);
 /// Bytes of the checksum at the end, a SHA-256 of all before it.
 const CHECKSUM: usize = 32;
+/// How often the command logs in again, because a change of users or roles has ended its token.
+const REPEATED_LOGINS: usize = 3;
 /// The advice if a call fails before any byte of the backup.
 const AT_FIRST: &str = "make sure that --endpoints is a client URL of the member and not a peer URL; then save it \
     again";
@@ -45,8 +47,8 @@ const NO_LEADER: &str = "save from a member that reaches the majority. If that i
 /// Saves a backup of a member's state.
 ///
 /// # Errors
-/// The member does not answer, breaks off, or sends what is no backup; or the file cannot be written. A file that was
-/// there before is then unchanged.
+/// The member does not answer, breaks off, or sends what is no backup; or the file cannot be written, or holds a backup
+/// with a higher revision. A file that was there before is then unchanged.
 pub(crate) fn save(flags: &SaveFlags) -> Result<(), Failure> {
     let url = url(flags)?;
     let part = Part::create(&flags.file)?;
@@ -54,6 +56,7 @@ pub(crate) fn save(flags: &SaveFlags) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(Kind::Internal, error))?;
     let version = runtime.block_on(fetch_in_time(&url, flags, &part))?;
+    check_replaceable(&flags.file, &part.path)?;
     part.finish(&flags.file)?;
 
     print(&format!("Snapshot saved at {}\n", flags.file.display()))?;
@@ -61,6 +64,28 @@ pub(crate) fn save(flags: &SaveFlags) -> Result<(), Failure> {
         print(&format!("Server version {version}\n"))?;
     }
     Ok(())
+}
+
+/// Refuses to replace an intact backup at `target` by the one at `new` if that has a lower revision (D10).
+fn check_replaceable(target: &Path, new: &Path) -> Result<(), Failure> {
+    let (Ok(old), Ok(new)) = (BackupFile::open(target), BackupFile::open(new)) else {
+        return Ok(());
+    };
+    let (Ok(old_revision), Ok(new_revision)) = (backup::revision(&old), backup::revision(&new))
+    else {
+        return Ok(());
+    };
+    if old_revision <= new_revision || backup::status(&old).is_err() {
+        return Ok(());
+    }
+
+    let error = format!(
+        "{} holds a backup at revision {old_revision}, and the member is only at revision {new_revision}",
+        target.display()
+    );
+    let help = "the file is unchanged, since the member may have lost its data, or belong to another cluster. To save \
+                its state, choose another name";
+    Err(Failure::new(Kind::Usage, error).at(target, None).help(help))
 }
 
 /// The one URL to connect to. As for `etcdctl`, the scheme can be left out, and is `https` if there are certificates.
@@ -139,7 +164,9 @@ fn refused(url: &str, status: &Status, help: &'static str) -> Failure {
         Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => true,
         _ => status.message().starts_with("auth: "), // etcd 3.5 gives these no code
     };
-    let (kind, help) = if is_denied {
+    let (kind, help) = if status.message() == AuthError::OldRevision.to_string() {
+        (Kind::Io, "users or roles have changed after each login: save it again")
+    } else if is_denied {
         (Kind::Usage, "give a user with the role root as --user, and its password")
     } else if status.message().contains("no leader") {
         (Kind::Io, NO_LEADER)
@@ -152,14 +179,26 @@ fn refused(url: &str, status: &Status, help: &'static str) -> Failure {
     failure.context(format_args!("{url} has sent no complete backup")).help(help)
 }
 
-/// As [`fetch`], within `--command-timeout`.
+/// As [`fetch_with_logins`], within `--command-timeout`.
 async fn fetch_in_time(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Failure> {
-    let fetched = fetch(url, flags, part);
+    let fetched = fetch_with_logins(url, flags, part);
     let Some(limit) = flags.command_timeout else { return fetched.await };
     tokio::time::timeout(limit, fetched).await.unwrap_or_else(|_| {
         let error = format_args!("{url} has not sent the whole backup within {limit:?}");
         Err(Failure::new(Kind::Io, error).help("give it more --command-timeout, or none"))
     })
+}
+
+/// As [`fetch`], which it repeats if a change of users or roles has ended the token before the first byte.
+async fn fetch_with_logins(url: &str, flags: &SaveFlags, part: &Part) -> Result<String, Failure> {
+    let outdated = AuthError::OldRevision.to_string();
+    for _ in 0..REPEATED_LOGINS {
+        match fetch(url, flags, part).await {
+            Err(failure) if failure.text().ends_with(&outdated) && part.is_empty() => {}
+            fetched => return fetched,
+        }
+    }
+    fetch(url, flags, part).await
 }
 
 /// Writes what the member sends to `part`, and returns the version that it names.
@@ -248,6 +287,10 @@ impl Part {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failed(error)),
             _ => Err(in_use()),
         }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.file.metadata().is_ok_and(|file| file.len() == 0)
     }
 
     fn write(&self, bytes: &[u8]) -> Result<(), Failure> {

@@ -1,6 +1,12 @@
 //! Which tokens and passwords count, and until when.
 
-use std::{fs, time::SystemTime};
+use std::{
+    fs,
+    io::{self, Read, Write},
+    net::{TcpListener, TcpStream},
+    thread,
+    time::SystemTime,
+};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use sha2::{Digest, Sha256};
@@ -154,6 +160,51 @@ fn a_change_to_an_empty_password_ends_the_old_one() {
             let login = json!({"name": "bob", "password": password});
             assert_refused(root.call("Authenticate", login), BAD_LOGIN);
         }
+        Ok(())
+    });
+}
+
+/// Passes the connections of `proxy` on to `address`, and calls `meanwhile` before it passes on the first JWT.
+fn hold_first_jwt(proxy: &TcpListener, address: &str, meanwhile: impl FnOnce()) -> io::Result<()> {
+    let mut meanwhile = Some(meanwhile);
+    for _ in 0..2 {
+        let (mut client, _) = proxy.accept()?;
+        let mut server = TcpStream::connect(address)?;
+        let (mut from, mut to) = (client.try_clone()?, server.try_clone()?);
+        thread::spawn(move || {
+            drop(io::copy(&mut from, &mut to));
+            to.shutdown(std::net::Shutdown::Both)
+        });
+
+        let mut buffer = [0; 4096];
+        while let Ok(len @ 1..) = server.read(&mut buffer) {
+            let has_jwt = buffer[..len].windows(3).any(|bytes| bytes == b"eyJ");
+            if let Some(meanwhile) = meanwhile.take_if(|_| has_jwt) {
+                meanwhile();
+            }
+            drop(client.write_all(&buffer[..len]));
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_backup_logs_in_again_if_a_role_changes_after_its_login() {
+    scenario("backup and a change of roles", |scratch| {
+        let member = start(scratch, &[&jwt_flag(scratch)?])?;
+        let root = enable(&member)?;
+        let proxy = TcpListener::bind("127.0.0.1:0")?;
+        let mut save = Command::new(oarlock_tests::server_binary()?);
+        save.env_clear().current_dir(scratch.path()).args(["snapshot", "save", "b.db"]);
+        save.arg(format!("--endpoints={}", proxy.local_addr()?));
+        save.arg(format!("--user=root:{}", password("root")));
+
+        let address = member.flags.client_url().replace("http://", "");
+        let change = move || drop(root.must("RoleAdd", json!({"name": "new"})).expect("root may"));
+        thread::spawn(move || hold_first_jwt(&proxy, &address, change));
+
+        let output = save.arg("--command-timeout=20s").output()?;
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     });
 }
