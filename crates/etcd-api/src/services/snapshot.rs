@@ -116,24 +116,41 @@ impl<B: Backend> Api<B> {
     /// Waits until the state has every write that was acknowledged before the call (D8). Runbooks for disasters save
     /// from a survivor, so a member that finds no leader goes on, unless the caller requires one.
     async fn catch_up_for_backup(&self, caller: &Caller) -> Result<(), Error> {
-        // An election may be under way.
+        while caller.requires_leader || self.finds_leader().await {
+            // A member forgets a lost leader long before its question to that leader times out.
+            let forgotten = async {
+                while caller.requires_leader || self.backend.has_leader().await {
+                    sleep(LEADER_POLL).await;
+                }
+            };
+            let confirmed = tokio::select! {
+                biased;
+                confirmed = self.backend.read_index() => confirmed,
+                () = forgotten => continue,
+            };
+
+            if confirmed.is_ok() || caller.requires_leader || self.backend.has_leader().await {
+                // With `Unavailable`, etcd's client would ask again until this member has forgotten its leader.
+                return confirmed.map_err(|_| Error::BackupUnconfirmed);
+            }
+        }
+
+        log::warn!(
+            target: "oarlock_server::api::snapshot",
+            "no leader is known, so this backup may lack acknowledged writes"
+        );
+        Ok(())
+    }
+
+    /// Whether a leader is known, now or after the time for an election that may be under way.
+    async fn finds_leader(&self) -> bool {
         let elected = async {
-            while !caller.requires_leader && !self.backend.has_leader().await {
+            while !self.backend.has_leader().await {
                 sleep(LEADER_POLL).await;
             }
         };
-        if timeout(self.limits.request_timeout / 3, elected).await.is_err()
-            && !self.backend.has_leader().await
-        {
-            log::warn!(
-                target: "oarlock_server::api::snapshot",
-                "no leader is known, so this backup may lack acknowledged writes"
-            );
-            return Ok(());
-        }
-
-        // With `Unavailable`, etcd's client would ask again until this member has forgotten its leader.
-        self.backend.read_index().await.map_err(|_| Error::BackupUnconfirmed)
+        timeout(self.limits.request_timeout / 3, elected).await.is_ok()
+            || self.backend.has_leader().await
     }
 
     /// Writes the backup into `slot`, and returns its length. Gives up once nobody receives `parts`.

@@ -125,6 +125,10 @@ impl Fake {
         (vitals.leader, vitals.term) = (vitals.member_id, term);
     }
 
+    pub(super) fn forget_leader(&self) {
+        self.0.vitals.lock().leader = 0;
+    }
+
     pub(crate) fn fail(&self, error: Error) {
         *self.0.failure.lock() = Some(error);
     }

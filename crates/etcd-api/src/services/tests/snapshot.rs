@@ -57,6 +57,20 @@ async fn a_backup_that_its_leader_does_not_confirm_fails_for_good() {
 }
 
 #[tokio::test]
+async fn a_backup_goes_on_when_the_leader_that_it_has_asked_is_lost() {
+    let served = Served::start(ROOMY).await;
+    let _never_confirmed = served.fake.0.reading.lock().await;
+    let parts = snapshot(&served).await.expect("begun");
+    while served.fake.0.reads.load(std::sync::atomic::Ordering::Relaxed) == 0 {
+        tokio::task::yield_now().await;
+    }
+
+    served.fake.forget_leader();
+    let received = tokio::time::timeout(4 * ROOMY.request_timeout, receive(parts)).await;
+    received.expect("it still waits for the lost leader").expect("a backup");
+}
+
+#[tokio::test]
 async fn a_backup_holds_what_was_there_while_writes_go_on() {
     let served = Served::start(ROOMY).await;
     for number in 0..40 {
