@@ -7,8 +7,13 @@ use crate::exit::Failure;
 impl Failure {
     /// Adds the steps of `remedy` to what the help says already.
     pub(crate) fn remedy(self, remedy: Remedy) -> Self {
+        self.more_help(&steps(remedy))
+    }
+
+    /// Adds `more` to what the help says already.
+    pub(crate) fn more_help(self, more: &str) -> Self {
         let help = self.help_text().map_or_else(String::new, |first| format!("{first}; "));
-        self.help(help + &steps(remedy))
+        self.help(help + more)
     }
 }
 

@@ -21,6 +21,10 @@ use crate::exit::{Failure, Kind};
 pub(crate) const KEEP: &str = "keep the directory for inspection. If it is the only copy there is, restore a \
     backup, or let `oarlock wal repair` show what can be kept. Otherwise the others have the data";
 
+/// What else a rescue can do that has no room for its snapshot.
+const NO_BUMP: &str = "or add --bump-revision=0, with which the rescue writes no snapshot, but may give out revisions \
+    again that clients have seen";
+
 impl From<CliError> for Failure {
     fn from(error: CliError) -> Self {
         match &error {
@@ -65,7 +69,11 @@ impl From<SetupError> for Failure {
             SetupError::Unwelcome(reason) => unwelcome(reason),
             SetupError::OtherMembers(error) => join_failure(error),
             SetupError::Marker { path, source } => io_failure(&error, source).at(path, None),
-            SetupError::Boot { source, .. } => boot(source),
+            SetupError::Boot { source, .. } => match &**source {
+                // Of the steps of a start, only a rescue's bump fails in this way.
+                BootError::Snapshot(SnapshotError::NoSpace { .. }) => boot(source).more_help(NO_BUMP),
+                _ => boot(source),
+            },
             SetupError::Start(error) => start(error),
             SetupError::Replay { source, .. } => replay(source),
             SetupError::InUse { url } => {

@@ -179,7 +179,7 @@ pub enum QueryError {
     Unreachable {
         /// The URL that was tried.
         url: String,
-        /// The operating system's error.
+        /// The operating system's error. Its kind is `NotFound` if the host's name could not be resolved.
         source: io::Error,
     },
     /// The process at this URL is no Oarlock member. Check the URL.

@@ -7,6 +7,7 @@
 //! another history.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -285,6 +286,9 @@ impl StartingMember<'_> {
             let is_complete = urls.len() == evidence.peers.len()
                 && evidence.listened >= time.saturating_add(grace);
             let may_restart = is_repeated && survivors.have_majority(own);
+            if is_complete && !may_restart {
+                warn_of_unresolved(&evidence.peers);
+            }
             Ok::<_, SetupError>(if is_complete || may_restart {
                 Next::Done(())
             } else {
@@ -385,6 +389,21 @@ impl StartingMember<'_> {
 
         let former: BTreeSet<_> = own.last.urls().filter(|url| !self.intent.is_own(url)).collect();
         Ok(RescueNeed::Rescue { former_urls: former.into_iter().cloned().collect() })
+    }
+}
+
+/// Warns of each peer whose name could not be resolved. It counts as silent, although it may run.
+fn warn_of_unresolved(peers: &[Peer]) {
+    for peer in peers {
+        if let Err(QueryError::Unreachable { url, source }) = &peer.answer
+            && source.kind() == io::ErrorKind::NotFound
+        {
+            log::warn!(
+                target: LOG_TARGET,
+                "the name of the member at {url} cannot be resolved ({source}), so the rescue counts that member as \
+                 lost: if it still runs, it may hold writes that this one lacks"
+            );
+        }
     }
 }
 

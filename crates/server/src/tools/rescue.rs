@@ -12,6 +12,7 @@ use oarlock_membership::{Levels, StandalonePlan};
 use oarlock_raftnode::bootstrap::{Recovered, ReplayError, Standalone, plan_standalone};
 use oarlock_raftnode::storage::{LogStore, WalStore, WalStoreError, WalView};
 use oarlock_transport::{TcpError, TcpOptions};
+use serde::Serialize;
 
 use crate::{
     cluster::{
@@ -36,7 +37,7 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     let order = Standalone { again: true, ..standalone(force) };
     if force.dry_run {
         let view = WalView::open(&dir).map_err(|error| fault::store(&error, &dir))?;
-        return show_plan(&view, order);
+        return show_plan(&view, order, force.bump_revision);
     }
 
     let wal_dir = linked_wal_dir(&flags.data_dir, &dir);
@@ -55,7 +56,7 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     let started = started.map_err(|refused| refusal(refused.into(), &dir))?;
 
     Box::new(started.log).close().map_err(|error| fault::boot(&error.into()))?;
-    print(started.recovered.rescued.as_ref())
+    print(started.recovered.rescued.as_ref(), force.bump_revision)
 }
 
 /// The `--wal-dir` of the member in `member_dir`, if it has one. Its `wal` is then a link into that directory.
@@ -129,25 +130,39 @@ pub(crate) fn show_forced_plan(
     }
 
     let again = disk.markers().has_restarted(&state).map_err(SetupError::from)?;
-    show_plan(&view, Standalone { again, ..standalone(order) })
+    show_plan(&view, Standalone { again, ..standalone(order) }, order.bump_revision)
 }
 
 /// Prints the plan for a rescue of the member, as text and as JSON. Neither locks nor writes.
 ///
 /// # Errors
 /// No plan can be made, or the output is closed.
-fn show_plan(store: &WalView, order: Standalone) -> Result<(), Failure> {
+fn show_plan(store: &WalView, order: Standalone, bump: u64) -> Result<(), Failure> {
     let plan =
         plan_standalone(store, &*store.snapshots(), order).map_err(|error| fault::boot(&error))?;
-    print(plan.as_ref())
+    print(plan.as_ref(), bump)
 }
 
-fn print(plan: Option<&StandalonePlan>) -> Result<(), Failure> {
+/// A plan as JSON.
+#[derive(Serialize)]
+struct Json<'a> {
+    #[serde(flatten)]
+    plan: &'a StandalonePlan,
+    bump_revision: u64,
+}
+
+fn print(plan: Option<&StandalonePlan>, bump_revision: u64) -> Result<(), Failure> {
+    let revision = match bump_revision {
+        0 => "kept, with the history".to_owned(),
+        bump => format!(
+            "raised by {bump} (--bump-revision); the history is lost, and counts as compacted"
+        ),
+    };
     let text = match plan {
         Some(plan) => {
-            let json =
-                serde_json::to_string(plan).map_err(|error| Failure::new(Kind::Internal, error))?;
-            format!("{plan}\n{json}\n")
+            let json = serde_json::to_string(&Json { plan, bump_revision })
+                .map_err(|error| Failure::new(Kind::Internal, error))?;
+            format!("{plan}  revision     {revision}\n\n{json}\n")
         }
         None => "nothing to do: this member was rescued before (`oarlock rescue` does it again)\n"
             .to_owned(),

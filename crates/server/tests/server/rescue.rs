@@ -111,6 +111,8 @@ fn plan_is_shown_without_being_carried_out() {
             let json: serde_json::Value =
                 serde_json::from_str(shown.lines().last().expect("a plan"))?;
             assert_eq!(json["epoch"], 1, "{shown}");
+            assert_eq!(json["bump_revision"], 1_000_000_000, "{shown}");
+            assert!(shown.contains("the history is lost"), "{shown}");
             assert_eq!(json["removed"].as_array().map(Vec::len), Some(2), "{shown}");
         }
         drop(lock);
@@ -119,6 +121,25 @@ fn plan_is_shown_without_being_carried_out() {
         survivor.flags.extra.clear();
         cluster.start_all()?;
         assert_eq!(cluster.client(0)?.members()?.len(), 3, "nothing was changed");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_rescue_warns_of_a_member_whose_name_cannot_be_resolved() {
+    scenario("rescue without names", |scratch| {
+        let mut cluster = Cluster::start(scratch, 2)?;
+        // No name server is asked for a label of more than 63 bytes.
+        let url = format!("http://{}.invalid:2380", "x".repeat(64));
+        eventually("the addition", BOUND, || cluster.client(0).ok()?.member_add(&url, true).ok())?;
+        cluster.members.iter_mut().for_each(Member::kill);
+
+        let survivor = &mut cluster.members[0];
+        survivor.flags.extra.push("--force-new-cluster".into());
+        survivor.start()?;
+        let log = survivor.log_text();
+        assert!(log.contains(&format!("{url} cannot be resolved")), "{log}");
+        assert_eq!(log.matches("cannot be resolved").count(), 1, "{log}");
         Ok(())
     });
 }

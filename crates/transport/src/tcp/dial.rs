@@ -221,7 +221,11 @@ fn read_preface(reader: &mut Reader) -> Result<(), DialError> {
 
 /// Tries each address of the host, all within `timeout`.
 fn connect(url: &PeerUrl, timeout: Duration) -> io::Result<TcpStream> {
-    let addresses: Vec<_> = url.target().to_socket_addrs()?.take(4).collect();
+    // The standard library gives a failed lookup no kind by which a caller could tell it.
+    let resolved = url.target().to_socket_addrs();
+    let resolved = resolved.map_err(|error| io::Error::new(io::ErrorKind::NotFound, error))?;
+
+    let addresses: Vec<_> = resolved.take(4).collect();
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
     let share = timeout / u32::try_from(addresses.len()).unwrap_or(1).max(1);
     for address in addresses {
