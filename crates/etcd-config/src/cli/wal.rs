@@ -18,8 +18,8 @@ pub enum WalTool {
     /// Read and check every byte of a member's log, and of the snapshots beside it.
     ///
     /// Exit codes: 0 if everything is intact, even if a running member is writing at the end. 1 if a crash tore the end
-    /// of the log; nothing acknowledged is lost, and the next start sets the torn part aside. 65 if something is
-    /// damaged or missing; the output names file and offset. Others as for the server.
+    /// of the log, or another program renamed the snapshot; nothing acknowledged is lost, and the next start mends
+    /// that. 65 if something is damaged or missing; the output names file and offset. Others as for the server.
     Verify(VerifyFlags),
     /// Show how a damaged log can be repaired, and repair it on request.
     ///

@@ -28,7 +28,7 @@ use crate::{SnapshotError, SnapshotId, SnapshotSink, SnapshotSource, SnapshotSto
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
-pub struct SnapshotFiles(snapshot::SnapshotStore);
+pub struct SnapshotFiles(pub(super) snapshot::SnapshotStore);
 
 impl SnapshotFiles {
     /// Opens the snapshots in `dir`, which is created if it is missing.

@@ -150,7 +150,8 @@ impl WalOptions {
         Ok(self.log.exists(self.dir.join("wal"))?)
     }
 
-    /// Opens the existing log and snapshots.
+    /// Opens the existing log and snapshots. If another program has renamed the snapshot of the log's newest mark, it
+    /// is [taken back](snapshot::SnapshotStore::take_back).
     ///
     /// # Errors
     /// As for [`oarlock_wal::Options::open`] and [`snapshot::Options::open`].
@@ -195,6 +196,9 @@ impl WalOptions {
 
     fn finish(self, wal: Wal) -> Result<WalStore, WalStoreError> {
         let snapshots = SnapshotFiles::open_with(self.dir.join("snap"), self.snapshots)?;
+        if let Some(mark) = wal.snapshot() {
+            snapshots.0.take_back(mark.index, mark.term)?;
+        }
         Ok(WalStore { wal, snapshots, buffer: Vec::new() })
     }
 }

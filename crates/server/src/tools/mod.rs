@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use crate::exit::{Failure, Kind};
 
 mod progress;
+mod renamed;
 mod rescue;
 mod snapshot;
 mod wal;

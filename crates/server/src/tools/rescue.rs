@@ -14,6 +14,7 @@ use oarlock_raftnode::storage::{LogStore, WalStore, WalStoreError, WalView};
 use oarlock_transport::{TcpError, TcpOptions};
 use serde::Serialize;
 
+use super::renamed;
 use crate::{
     cluster::{
         force::{no_data, rescue_with_bump, standalone},
@@ -37,7 +38,7 @@ pub(crate) fn rescue(flags: &RescueFlags) -> Result<(), Failure> {
     let order = Standalone { again: true, ..standalone(force) };
     if force.dry_run {
         let view = WalView::open(&dir).map_err(|error| fault::store(&error, &dir))?;
-        return show_plan(&view, order, force.bump_revision);
+        return show_plan(&view, &dir, order, force.bump_revision);
     }
 
     let wal_dir = linked_wal_dir(&flags.data_dir, &dir);
@@ -130,16 +131,16 @@ pub(crate) fn show_forced_plan(
     }
 
     let again = disk.markers().has_restarted(&state).map_err(SetupError::from)?;
-    show_plan(&view, Standalone { again, ..standalone(order) }, order.bump_revision)
+    show_plan(&view, &disk.dir, Standalone { again, ..standalone(order) }, order.bump_revision)
 }
 
-/// Prints the plan for a rescue of the member, as text and as JSON. Neither locks nor writes.
+/// Prints the plan for a rescue of the member in `dir`, as text and as JSON. Neither locks nor writes.
 ///
 /// # Errors
 /// No plan can be made, or the output is closed.
-fn show_plan(store: &WalView, order: Standalone, bump: u64) -> Result<(), Failure> {
-    let plan =
-        plan_standalone(store, &*store.snapshots(), order).map_err(|error| fault::boot(&error))?;
+fn show_plan(store: &WalView, dir: &Path, order: Standalone, bump: u64) -> Result<(), Failure> {
+    let plan = plan_standalone(store, &*store.snapshots(), order)
+        .map_err(|error| renamed::explain(fault::boot(&error), &error, dir))?;
     print(plan.as_ref(), bump)
 }
 

@@ -1,4 +1,4 @@
-//! `oarlock wal repair` keeps what the snapshot of a member holds (W14).
+//! `oarlock wal repair` keeps what the snapshot of a member holds (W14), and a renamed snapshot is not lost (W24).
 
 use std::{fs, os::unix::fs::FileExt, path::Path, process::Command, time::Duration};
 
@@ -103,5 +103,30 @@ fn a_log_is_not_rebuilt_without_the_metadata_of_its_member() {
         }
         let args = ["wal", "repair", "--apply", "--accept-loss"];
         run(&args, &member.flags.data_dir, EX_DATAERR, "nothing of the log can be kept")
+    });
+}
+
+#[test]
+fn tools_name_a_renamed_snapshot_and_a_start_takes_it_back() {
+    scenario("renamed snapshot", |scratch| {
+        let mut member = written(scratch, &scratch.path().join("log"))?;
+        let dir = member.flags.data_dir.clone();
+        run(&["rescue", "--data-dir"], &dir, 0, "")?; // its snapshot replaces the whole log
+        for file in Vec::from_iter(fs::read_dir(dir.join("member/snap"))?.flatten()) {
+            fs::rename(file.path(), file.path().with_extension("snap.broken"))?;
+        }
+
+        let named = ".snap.broken is intact";
+        let backup = scratch.path().join("backup.db").display().to_string();
+        run(&["wal", "verify"], &dir, 1, named)?;
+        run(&["wal", "repair", "--apply"], &dir, 0, named)?;
+        run(&["snapshot", "export", &backup, "--data-dir"], &dir, EX_DATAERR, named)?;
+        run(&["rescue", "--dry-run", "--data-dir"], &dir, EX_DATAERR, named)?;
+        assert!(member.start().is_ok(), "W24: {}", member.log_text());
+        assert_eq!(member.client()?.prefix("k")?.kvs.len(), KEYS);
+
+        member.kill();
+        fs::remove_dir_all(dir.join("member/snap"))?;
+        run(&["wal", "repair"], &dir, EX_DATAERR, "no snapshot reaches")
     });
 }

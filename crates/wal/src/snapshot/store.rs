@@ -235,19 +235,59 @@ impl SnapshotStore {
         self.directory.state.lock().files.iter().rev().copied().collect()
     }
 
-    /// The listed snapshots whose files another program has deleted. Save a new one if your log depends on one of them.
-    /// Makes the directory again as [`create`](Self::create) does, and finds none while that fails.
+    /// The listed snapshots whose files another program has deleted or renamed. Save a new one if your log depends on
+    /// one of them. Makes the directory again as [`create`](Self::create) does, and finds none while that fails.
+    ///
+    /// A file that the program has renamed to end in `.broken` is removed when its snapshot is saved again or purged.
     #[must_use]
     pub fn lost(&self) -> Vec<SnapshotId> {
         let directory = &*self.directory;
         let mut lost = self.list();
-        lost.retain(|id| {
-            let found = directory.vfs.device(&directory.path(*id, Kind::Whole));
-            found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-        });
+        lost.retain(|id| directory.is_lost(*id));
 
         let can_save = || directory.check_writable().and_then(|()| directory.restore()).is_ok();
         if lost.is_empty() || can_save() { lost } else { Vec::new() }
+    }
+
+    /// The path of this snapshot, if it is not listed, but is intact under a name that ends in `.broken`. etcd's tools
+    /// rename the files that they cannot parse in this way. Reads the whole file, and changes nothing.
+    ///
+    /// # Errors
+    /// [`Error::UnknownVersion`] and [`Error::Io`], as for [`newest`](Self::newest).
+    pub fn renamed(&self, index: u64, term: u64) -> Result<Option<PathBuf>, Error> {
+        let id = SnapshotId { index, term };
+        if self.directory.is_listed(id) {
+            return Ok(None);
+        }
+
+        let path = self.directory.path(id, Kind::Broken);
+        match SnapshotReader::open(&*self.directory.vfs, &path).and_then(SnapshotReader::verify) {
+            Ok(file) => Ok((file.id == id).then_some(path)),
+            Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(Error::Corrupt { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Gives a [`renamed`](Self::renamed) snapshot its name back, and logs a warning. Does nothing if there is none.
+    ///
+    /// Call it at a start, and only for the snapshot that your log's newest mark names. The store itself sets intact
+    /// files aside that would hide later saves.
+    ///
+    /// # Errors
+    /// As for [`renamed`](Self::renamed); [`Error::Busy`] while this snapshot is being written; [`Error::Poisoned`].
+    pub fn take_back(&self, index: u64, term: u64) -> Result<(), Error> {
+        self.directory.check_writable()?;
+        let claim = Claim::new(&self.directory, SnapshotId { index, term })?;
+        let Some(path) = self.renamed(index, term)? else { return Ok(()) };
+
+        claim.rename(&path)?;
+        self.directory.state.lock().files.insert(claim.id);
+        log::warn!(
+            "{} is intact, and has its name back: keep programs such as `etcdctl backup` away from this directory",
+            path.display()
+        );
+        self.directory.sync_dir()
     }
 
     /// The newest snapshot that is intact to its last byte and has a mark in the log. `has_mark` is called with index
@@ -309,7 +349,10 @@ impl SnapshotStore {
         for &id in &old {
             let path = self.directory.path(id, Kind::Whole);
             let gone = match self.directory.vfs.remove_lazily(&path) {
-                Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+                Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                    self.directory.remove_renamed(id);
+                    Ok(())
+                }
                 done => done.map_err(Error::io("remove", &path)),
             };
             let mut state = self.directory.state.lock();
@@ -348,6 +391,21 @@ impl SnapshotStore {
 impl SnapshotDir {
     fn path(&self, id: SnapshotId, kind: Kind) -> PathBuf {
         self.dir.join(name::format(id, kind))
+    }
+
+    fn is_listed(&self, id: SnapshotId) -> bool {
+        self.state.lock().files.contains(&id)
+    }
+
+    /// Whether the snapshot is listed, and its file is gone.
+    fn is_lost(&self, id: SnapshotId) -> bool {
+        let is_absent = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
+        self.is_listed(id) && self.vfs.device(&self.path(id, Kind::Whole)).is_err_and(is_absent)
+    }
+
+    /// Removes the file of a lost snapshot that is no longer needed, if another program has only renamed it (W24).
+    fn remove_renamed(&self, id: SnapshotId) {
+        let _ = self.vfs.remove_lazily(&self.path(id, Kind::Broken)); // if it stays, it only takes space
     }
 
     fn check_writable(&self) -> Result<(), Error> {
@@ -442,6 +500,16 @@ impl Claim {
         Ok(())
     }
 
+    /// Whether this snapshot replaces one whose file is gone.
+    pub(super) fn replaces_lost(&self) -> bool {
+        self.directory.is_lost(self.id)
+    }
+
+    /// Removes the file of the lost snapshot that this one has replaced, if that was only renamed.
+    pub(super) fn remove_renamed(&self) {
+        self.directory.remove_renamed(self.id);
+    }
+
     /// Renames the complete, synced file to its final name.
     pub(super) fn rename(&self, temporary: &Path) -> Result<(), Error> {
         let path = self.directory.path(self.id, Kind::Whole);
@@ -452,8 +520,7 @@ impl Claim {
     pub(super) fn publish(&self) -> Result<(), Error> {
         if let Err(error) = self.directory.sync_dir() {
             // After a lack of descriptors the store goes on, and would never purge a file that it does not list.
-            let is_listed = self.directory.state.lock().files.contains(&self.id);
-            if self.check().is_ok() && !is_listed {
+            if self.check().is_ok() && !self.directory.is_listed(self.id) {
                 let _ = self.vfs().remove(&self.directory.path(self.id, Kind::Whole));
             }
             return Err(error);

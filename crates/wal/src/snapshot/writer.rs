@@ -130,9 +130,14 @@ impl SnapshotWriter {
         self.sync()?;
 
         self.claim.supersede_skipped()?;
+        let replaces_lost = self.claim.replaces_lost();
         self.claim.rename(&self.temporary)?;
         self.file = None; // nothing is left to clean up from here on
         self.claim.publish()?;
+
+        if replaces_lost {
+            self.claim.remove_renamed();
+        }
         Ok(SnapshotFile { id: self.id(), len: self.len, crc })
     }
 

@@ -398,3 +398,50 @@ fn a_replaced_snapshot_stays_readable_for_who_had_it_open() {
     assert!(bytes == content(150_000));
     assert_eq!(get(&local.store, INDEX, TERM), b"new");
 }
+
+/// Renames the snapshot in `dir` as etcd's tools do, and returns its new path.
+fn rename_as_broken(dir: &Path) -> PathBuf {
+    let broken = dir.join(format!("{NAME}.broken"));
+    fs::rename(dir.join(NAME), &broken).expect("it is there");
+    broken
+}
+
+#[test]
+fn a_renamed_snapshot_is_taken_back_only_on_request_and_if_it_is_intact() {
+    let Fixture { store, dir, _tmp } = fixture();
+    put(&store, INDEX, TERM, &content(1000));
+    let broken = rename_as_broken(&dir);
+    let intact = fs::read(&broken).expect("it is there");
+    let store = SnapshotStore::open(&dir).expect("opens");
+    assert_eq!(store.newest(|_, _| true).expect("no fault"), None, "W24");
+
+    let mut damaged = intact.clone();
+    damaged[IN_FIRST_CHUNK] ^= 1;
+    fs::write(&broken, damaged).expect("room");
+    store.take_back(INDEX, TERM).expect("no fault");
+    assert_eq!(store.list(), [], "W24: a damaged file is taken back");
+
+    fs::write(&broken, &intact).expect("room");
+    store.take_back(INDEX, TERM).expect("no fault");
+    assert_eq!(get(&store, INDEX, TERM), content(1000));
+
+    put(&store, INDEX, TERM, b"later");
+    fs::write(&broken, &intact).expect("room");
+    store.take_back(INDEX, TERM).expect("no fault");
+    assert_eq!(get(&store, INDEX, TERM), b"later", "W24: a later save is overwritten");
+}
+
+#[test]
+fn the_renamed_file_of_a_lost_snapshot_goes_once_that_is_replaced() {
+    for next in [INDEX, INDEX + 1] {
+        let Fixture { store, dir, _tmp } = fixture();
+        put(&store, INDEX, TERM, b"lost");
+        let broken = rename_as_broken(&dir);
+        store.purge(next).expect("no fault");
+        assert!(broken.exists(), "W24: the only copy is removed");
+
+        put(&store, next, TERM, b"new");
+        store.purge(next).expect("no fault");
+        assert!(!broken.exists(), "W24: the file stays after snapshot {next}");
+    }
+}

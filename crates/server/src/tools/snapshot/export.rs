@@ -10,7 +10,7 @@ use std::{
 use indicatif::ProgressBar;
 use oarlock_etcd_api::{KvMachine, write_backup};
 use oarlock_etcd_config::{ExportFlags, member_dir, wal_dir};
-use oarlock_raftnode::bootstrap::{Replayed, replay};
+use oarlock_raftnode::bootstrap::{ReplayError, Replayed, replay};
 use oarlock_raftnode::storage::WalView;
 use oarlock_wal::{RealVfs, TornTail, Vfs};
 use tempfile::TempDir;
@@ -24,6 +24,7 @@ use crate::{
     tools::{
         print,
         progress::{self, Measure},
+        renamed,
     },
 };
 
@@ -53,8 +54,13 @@ pub(crate) fn export(flags: &ExportFlags) -> Result<(), Failure> {
 
     let tail = uncommitted_tail(flags.uncommitted_tail);
     let machine = KvMachine::default().replaying_through(u64::MAX); // no change of users is news
-    let member = replay(&view, &*view.snapshots(), machine, tail)
-        .map_err(|error| fault::replay(&error).within(&log))?;
+    let member =
+        replay(&view, &*view.snapshots(), machine, tail).map_err(|error| match &error {
+            ReplayError::Boot(cause) => {
+                renamed::explain(fault::boot(cause), cause, &dir).within(&log)
+            }
+            _ => fault::replay(&error).within(&log),
+        })?;
     if member.applied_index == 0 {
         let error = format!("the member in {} has received no data yet", data_dir.display());
         return Err(Failure::new(Kind::Usage, error).help("give the --data-dir of another member"));

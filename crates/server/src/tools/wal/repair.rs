@@ -11,10 +11,11 @@ use oarlock_wal::{
     snapshot::{self, Damage, SnapshotReader},
 };
 
-use super::{EXIT_FOUND, LogDirs, print, print_json};
+use super::{EXIT_FOUND, LogDirs, print, print_json, verify::check_snapshot};
 use crate::{
     exit::{Failure, Kind},
     fault,
+    tools::renamed,
 };
 
 /// The warning with the better alternative.
@@ -89,7 +90,16 @@ fn apply(plan: &Plan, flags: &RepairFlags) -> Result<(), Failure> {
 fn plan(dir: &Path, snapshots: &Path) -> Result<Plan, Failure> {
     let unchecked = Options::new().plan_repair(dir).map_err(|error| fault::log(&error, dir))?;
     if unchecked.remedy == Remedy::Nothing {
+        // This plan promises a start, which needs the snapshot too.
+        let found = Options::new().examine(dir, Some(snapshots), |_| {});
+        check_snapshot(&found.map_err(|error| fault::log(&error, dir))?, snapshots)?;
         return Ok(unchecked);
+    }
+
+    if let Some(advice) = unchecked.relies_on().and_then(|id| renamed::advice(snapshots, id)) {
+        let error = "the repair needs a snapshot that has lost its name";
+        let help = format!("{advice}; then run this again");
+        return Err(Failure::new(Kind::Damaged, error).at(snapshots, None).help(help));
     }
 
     let (intact, marks) =

@@ -1,8 +1,8 @@
 //! `oarlock wal verify`.
 
-use std::process::ExitCode;
+use std::{path::Path, process::ExitCode};
 
-use oarlock_etcd_config::VerifyFlags;
+use oarlock_etcd_config::{VerifyFlags, print_stderr};
 use oarlock_wal::{
     Options,
     examine::{End, Examination, LogReport, Progress, SnapshotReport, SnapshotState},
@@ -13,8 +13,15 @@ use super::{EXIT_FOUND, LogDirs, print, print_json};
 use crate::{
     exit::{Failure, Kind},
     fault,
-    tools::progress::{self, Measure},
+    tools::{
+        progress::{self, Measure},
+        renamed,
+    },
 };
+
+/// What to do about a log that is intact, and lacks its snapshot. No repair of the log helps then.
+const NO_SNAPSHOT: &str = "put the snapshot back if you have its file. If this member is the only copy there is, \
+    restore a backup. Otherwise the others have the data";
 
 /// Reads and checks every byte of a log and of the snapshots beside it, and prints the result.
 ///
@@ -37,25 +44,36 @@ pub(crate) fn verify(flags: &VerifyFlags) -> Result<ExitCode, Failure> {
         print(&words(&found, &dir.display().to_string()))?;
     }
 
-    let log = found.log.map_err(|error| fault::log(&error, &dir))?;
+    let log = found.log.as_ref().map_err(|error| fault::log(error, &dir))?;
     for report in &found.snapshots {
         if let SnapshotState::Damaged { error } = &report.state {
             return Err(fault::snapshot_file(error));
         }
     }
+    let is_renamed = check_snapshot(&found, &snapshots)?;
+
+    let has_work_for_start = is_renamed || matches!(log.end, End::Torn { .. });
+    Ok(if has_work_for_start { ExitCode::from(EXIT_FOUND) } else { ExitCode::SUCCESS })
+}
+
+/// Checks that a start finds a snapshot that reaches the log. Returns whether it has to take back one that another
+/// program has renamed, and names that file.
+pub(super) fn check_snapshot(found: &Examination, snapshots: &Path) -> Result<bool, Failure> {
+    let Ok(log) = &found.log else { return Ok(false) };
+    if let Some(advice) = log.snapshot.and_then(|needed| renamed::advice(snapshots, needed)) {
+        print_stderr(&format!("warning: {advice}\n"));
+        return Ok(true);
+    }
+
     if found.snapshot_missing {
         let begins = log.entries.start();
         let error = format!("the log begins at entry {begins}, and no snapshot reaches up to it");
         return Err(Failure::new(Kind::Damaged, error)
             .at(snapshots, None)
-            .help(fault::KEEP)
+            .help(NO_SNAPSHOT)
             .remedy(oarlock_raftnode::bootstrap::Remedy::Replace));
     }
-
-    Ok(match log.end {
-        End::Torn { .. } => ExitCode::from(EXIT_FOUND),
-        _ => ExitCode::SUCCESS,
-    })
+    Ok(false)
 }
 
 /// The result as text, one line for each finding.
