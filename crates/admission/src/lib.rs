@@ -16,6 +16,12 @@ mod bootstrap;
 pub use bootstrap::warn_of_other_backup;
 mod rounds;
 
+mod replay;
+pub use replay::{ReplayError, Replayed, replay};
+
+mod rescue_snapshot;
+pub use rescue_snapshot::rescue_into_snapshot;
+
 pub mod markers;
 
 pub mod network;

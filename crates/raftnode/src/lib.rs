@@ -132,6 +132,8 @@ pub mod bootstrap {
     #[cfg(feature = "wal")]
     #[doc(hidden)]
     pub use oarlock_admission::setup::NoState;
+    #[doc(hidden)]
+    pub use oarlock_admission::{ReplayError, Replayed, replay, rescue_into_snapshot};
     pub use oarlock_admission::{Survey, SurveyError, ask_members_with};
     #[doc(alias("startNode", "restartNode"))]
     pub use oarlock_core::bootstrap::Boot;
@@ -149,10 +151,6 @@ pub mod bootstrap {
     pub use oarlock_core::bootstrap::{
         MemberIdentity, bootstrap_as_admitted, check_membership, record_verdict, stored_verdict,
     };
-    #[doc(hidden)]
-    pub use oarlock_core::driver::replay::{ReplayError, Replayed, replay};
-    #[doc(hidden)]
-    pub use oarlock_core::driver::rescue::rescue_into_snapshot;
 }
 
 /// What `oarlock-service` gives to [`NodeBuilder::for_service`].

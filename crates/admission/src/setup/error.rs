@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use oarlock_core::StartError;
 use oarlock_core::bootstrap::{BootError, Remedy, Unwelcome};
-use oarlock_core::driver::replay::ReplayError;
 use oarlock_logstore::WalStoreError;
 use oarlock_membership::{InitialError, JoinError, Levels, UrlFault};
 use oarlock_transport::{QueryError, TcpError};
 use oarlock_wal::{Error as WalError, snapshot::Error as FileError};
 
 use super::MemberList;
+use crate::ReplayError;
 use crate::{SurveyError, markers};
 
 /// A refused rescue leaves its marker, so that a supervisor's repetitions rescue nothing (M18).

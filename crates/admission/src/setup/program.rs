@@ -2,11 +2,11 @@
 
 use oarlock_core::SnapshotView;
 use oarlock_core::bootstrap::{BootError, Recovered, Remedy, Standalone, Unwelcome, inspect};
-use oarlock_core::driver::replay::ReplayError;
 use oarlock_logstore::WalStore;
 use oarlock_membership::Member;
 
 use super::{DataFault, Disk, MemberList, NoRepair, SetupError};
+use crate::ReplayError;
 
 /// The parts of a start's steps that differ between programs. The start decides when each is called.
 #[expect(clippy::missing_errors_doc, reason = "the error of any method ends the start")]

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use oarlock_core::driver::replay::{ReplayError, Replayed, replay};
 use oarlock_core::{
     ApplyError, Committed, NodeError, RestoreError, SnapshotView, StartError, StateMachine,
 };
 use oarlock_logstore::{LogStore, SnapshotId, WalStore, convert};
 use oarlock_membership::{ChangeRequest, Cluster, Configuration, Member, UncommittedTail, quorum};
 use oarlock_wire::Payload;
+
+use crate::{ReplayError, Replayed, replay};
 
 /// Bytes of the log that are read at a time.
 const CHUNK_BYTES: u64 = 4 << 20;

@@ -17,7 +17,6 @@ use oarlock_core::StartError;
 use oarlock_core::bootstrap::{
     Answer, DirectoryVerdict, RunningMember, Unwelcome, inspect, stored_verdict,
 };
-use oarlock_core::driver::replay::ReplayError;
 use oarlock_core::util::ids::random_id;
 use oarlock_logstore::{LogReader, LogStore, WalStore};
 use oarlock_membership::{Cluster, Levels, Member, UncommittedTail, quorum, same_url};
@@ -28,6 +27,7 @@ use super::log_end::{AskerLog, Exclusion, LogEnd};
 use super::peers::{LONG_TIMEOUT, StartingMember, json};
 use super::replay::Members;
 use super::{Disk, Intent, LOG_TARGET, RescueGuard, SetupError};
+use crate::ReplayError;
 use crate::rounds::{Evidence, Next, Peer};
 use crate::{Fitness, log};
 

@@ -7,7 +7,6 @@ use oarlock_core::StartError;
 use oarlock_core::bootstrap::{
     Boot, BootError, Recovered, boot, bootstrap_as_admitted, inspect, newest_stored,
 };
-use oarlock_core::driver::replay::ReplayError;
 use oarlock_logstore::{LogState, LogStore, WalStore};
 
 use super::directory::{Directory, Log};
@@ -20,6 +19,7 @@ use super::{
     Cause, Damage, DataFault, Disk, Goal, Intent, LOG_TARGET, MemberList, NoRepair, Program,
     Refused, Rescue, RescueGuard, SetupError, Started, Watcher,
 };
+use crate::ReplayError;
 use crate::ask::Asker;
 use crate::log;
 use crate::markers::{self, FileError};

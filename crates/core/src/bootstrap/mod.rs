@@ -50,7 +50,8 @@ pub use backup::bootstrap_as_admitted;
 pub use backup::{bootstrap_from_backup, bootstrap_from_state};
 
 mod standalone;
-pub(crate) use standalone::PreparedRescue;
+#[doc(hidden)]
+pub use standalone::PreparedRescue;
 pub use standalone::{Standalone, plan_standalone};
 
 /// How a node starts.

@@ -115,17 +115,18 @@ pub(super) fn rescue(
 }
 
 /// A rescue of which nothing is written yet.
-pub(crate) struct PreparedRescue {
+#[derive(Debug)]
+pub struct PreparedRescue {
     /// The member as it is after the rescue.
-    pub(crate) recovered: Recovered,
+    pub recovered: Recovered,
     /// They replace the entries from their first index on.
-    pub(crate) entries: Vec<Entry>,
+    pub entries: Vec<Entry>,
     metadata: Bytes,
 }
 
 impl PreparedRescue {
     /// With `needs_entry`, the rescue appends an entry even if the plan has none.
-    pub(crate) fn new(
+    pub fn new(
         store: &dyn LogStore,
         snapshots: &dyn SnapshotStore,
         rescue: Standalone,
@@ -187,7 +188,7 @@ impl PreparedRescue {
 
     /// Writes one batch, so that a crash leaves the log either of the old member or of the rescued one. The mark of a
     /// durable `snapshot` at the last entry takes the place of all entries.
-    pub(crate) fn write(
+    pub fn write(
         &self,
         store: &mut dyn LogStore,
         snapshot: Option<SnapshotMark>,

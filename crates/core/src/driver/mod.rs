@@ -10,8 +10,6 @@ pub mod levels;
 pub mod peer_discovery;
 pub mod publish;
 pub mod ready_loop;
-pub mod replay;
-pub mod rescue;
 pub mod snapshot;
 pub mod stall;
 pub mod ticker;

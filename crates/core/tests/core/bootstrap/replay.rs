@@ -3,8 +3,8 @@
 use std::assert_matches;
 use std::io::{self, Read, Write};
 
+use oarlock_admission::{ReplayError, replay};
 use oarlock_core::bootstrap::{BootError, bootstrap_from_backup};
-use oarlock_core::driver::replay::{ReplayError, replay};
 use oarlock_core::{ApplyError, Committed, NodeError, RestoreError, SnapshotView, StateMachine};
 use oarlock_logstore::{LogBatch, LogStore, MemSnapshots, MemStore, SnapshotId, convert};
 use oarlock_membership::{Change, ChangeEntry, Cluster, Levels, ProposalId, UncommittedTail};

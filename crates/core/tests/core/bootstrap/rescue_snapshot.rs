@@ -2,9 +2,9 @@
 
 use std::io::Read;
 
+use oarlock_admission::replay;
+use oarlock_admission::rescue_into_snapshot;
 use oarlock_core::bootstrap::{Boot, Recovered, Standalone};
-use oarlock_core::driver::replay::replay;
-use oarlock_core::driver::rescue::rescue_into_snapshot;
 use oarlock_core::{ApplyError, Committed, RestoreError, SnapshotView, StateMachine};
 use oarlock_logstore::SnapshotId;
 use oarlock_membership::UncommittedTail;

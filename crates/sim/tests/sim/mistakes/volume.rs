@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oarlock_admission::markers;
+use oarlock_admission::replay;
 use oarlock_admission::setup::{DataDir, Disk, NoState, SET_ASIDE};
 use oarlock_core::bootstrap::{DirectoryVerdict, Recovered, inspect, stored_verdict};
-use oarlock_core::driver::replay::replay;
 use oarlock_core::driver::snapshot::open_snapshot;
 use oarlock_logstore::LogStore;
 use oarlock_membership::UncommittedTail;

@@ -2,16 +2,15 @@
 
 use std::sync::Arc;
 
+use oarlock_core::bootstrap::{BootError, Recovered, inspect};
+use oarlock_core::driver::apply::{Action, Applier, Machine, Step};
+use oarlock_core::driver::handshake::supported_levels;
+use oarlock_core::driver::snapshot::open_snapshot;
+use oarlock_core::raft::eraftpb::Entry;
+use oarlock_core::{Config, Core, NodeError, StartError, StateMachine};
 use oarlock_logstore::{LogReader, LogStore, SnapshotStore};
 use oarlock_membership::{Cluster, UncommittedTail};
 use oarlock_wire::SnapshotHead;
-use raft::eraftpb::Entry;
-
-use super::apply::{Action, Applier, Machine, Step};
-use super::handshake::supported_levels;
-use super::snapshot::open_snapshot;
-use crate::bootstrap::{BootError, Recovered, inspect};
-use crate::{Config, Core, NodeError, StartError, StateMachine};
 
 /// Bytes of the log that are read and applied at a time.
 const CHUNK_BYTES: u64 = 4 << 20;
@@ -76,7 +75,7 @@ pub fn replay<S: StateMachine>(
 }
 
 /// As [`replay`], for a log that has been checked. Also returns the head for a snapshot of the state.
-pub(super) fn replay_recovered<S: StateMachine>(
+pub(crate) fn replay_recovered<S: StateMachine>(
     recovered: &Recovered,
     reader: &Arc<dyn LogReader>,
     snapshots: &dyn SnapshotStore,

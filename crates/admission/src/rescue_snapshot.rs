@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use oarlock_core::bootstrap::{BootError, PreparedRescue, Recovered, Standalone, inspect};
+use oarlock_core::driver::snapshot::write_snapshot;
+use oarlock_core::raft::eraftpb::Entry;
+use oarlock_core::{ApplyError, NodeError, StateMachine};
 use oarlock_logstore::{LogError, LogReader, LogStore, SnapshotStore};
 use oarlock_membership::UncommittedTail;
-use raft::eraftpb::Entry;
 
-use super::replay::{ReplayError, replay_recovered};
-use super::snapshot::write_snapshot;
-use crate::bootstrap::{BootError, PreparedRescue, Recovered, Standalone, inspect};
-use crate::{ApplyError, NodeError, StateMachine};
+use crate::replay::{ReplayError, replay_recovered};
 
 /// Rescues the member, even if that was done before. It replays the log into the empty `state`, lets `change` alter
 /// that, and replaces the whole log by a snapshot of it. So a member that joins later gets the changed state.
