@@ -81,7 +81,6 @@ impl Config {
             snapshot_catchup_entries: 5_000,
             snapshot_catchup_bytes: 16 << 20,
             restore_log_bytes: 1 << 30,
-            time_proposals: false,
             shared_passes: false,
             defer_commit_notices: false,
             join_by_snapshot: false,
@@ -367,13 +366,6 @@ impl Config {
     /// If the state machine keeps its own data, the leader also keeps this much for every active follower that lags.
     pub const fn restore_log_bytes(mut self, bytes: u64) -> Self {
         self.0.restore_log_bytes = bytes;
-        self
-    }
-
-    /// Whether [`Observer::proposal_timed`](crate::Observer::proposal_timed) is called. Off by default, which saves
-    /// reading the clock for each proposal.
-    pub const fn time_proposals(mut self, on: bool) -> Self {
-        self.0.time_proposals = on;
         self
     }
 

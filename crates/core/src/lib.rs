@@ -39,7 +39,7 @@ pub use error::{
 
 mod report;
 pub use report::comparison::{Comparison, Difference};
-pub use report::observer::{NoObserver, Observer, ProposalTimes, Stalled, Stats};
+pub use report::observer::{NoObserver, Observer, Stalled, Stats};
 pub use report::status::{
     LevelStatus, LinkStatus, PeerState, PeerStatus, Quarantine, RefusalStatus, Role, Status, Vitals,
 };

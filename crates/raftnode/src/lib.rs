@@ -78,8 +78,8 @@ pub mod status {
     pub use oarlock_core::Observer;
     pub use oarlock_core::{
         Comparison, Difference, LevelStatus, LinkStatus, NoObserver, NodeEvent, PeerState,
-        PeerStatus, ProposalTimes, Quarantine, RefusalStatus, Role, Stalled, Stats, Status,
-        Subscription, Vitals, raft_logger,
+        PeerStatus, Quarantine, RefusalStatus, Role, Stalled, Stats, Status, Subscription, Vitals,
+        raft_logger,
     };
 
     #[cfg(feature = "metrics")]

@@ -33,7 +33,6 @@ pub struct Settings {
     pub snapshot_catchup_entries: u64,
     pub snapshot_catchup_bytes: u64,
     pub restore_log_bytes: u64,
-    pub time_proposals: bool,
     pub shared_passes: bool,
     pub defer_commit_notices: bool,
     pub join_by_snapshot: bool,

@@ -53,12 +53,6 @@ pub trait Observer: Send + Sync + 'static {
         let _ = took;
     }
 
-    /// A proposal of this node was applied, and its caller is about to get the result. Only with
-    /// [`Config::time_proposals`](crate::Config::time_proposals). On the apply thread or the node thread.
-    fn proposal_timed(&self, times: &ProposalTimes) {
-        let _ = times;
-    }
-
     /// The members changed. On the node thread.
     fn members_changed(&self, cluster: &Cluster) {
         let _ = cluster;
@@ -102,26 +96,6 @@ pub trait Observer: Send + Sync + 'static {
     /// The node has ended, its log is closed. On a thread of the node.
     fn ended(&self, end: &NodeEnd) {
         let _ = end;
-    }
-}
-
-/// How long a proposal took, counted from the call that proposed it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ProposalTimes {
-    /// The index of the proposal's entry.
-    pub index: u64,
-    /// Until this node knew that the entry is committed.
-    pub to_commit: Duration,
-    /// Until this node had applied the entry, and ended its batch.
-    pub to_apply: Duration,
-}
-
-impl ProposalTimes {
-    /// The times of the entry at `index`.
-    #[must_use]
-    pub const fn new(index: u64, to_commit: Duration, to_apply: Duration) -> Self {
-        Self { index, to_commit, to_apply }
     }
 }
 

@@ -34,7 +34,6 @@ use super::handle::{NodeHandle, Running};
 use super::hosted::Hosted;
 use super::node::{HostedLoop, Node, Threads};
 use super::peers::handler::PeerHandler;
-use super::requests::timing::Timing;
 use super::requests::waiters::Waiters;
 use super::runtime::Runtime;
 use super::state::answers::{Answerer, Question};
@@ -627,8 +626,6 @@ impl NodeParts {
 
         let mut waiters = Waiters::new(recovered.id, recovered.incarnation);
         waiters.epoch = shared.now();
-        waiters.timing =
-            shared.config.time_proposals.then(|| Timing::new(Arc::clone(&shared.observer)));
         let waiters = Arc::new(waiters);
 
         let stop = Arc::new(AtomicBool::new(false));

@@ -81,7 +81,8 @@ pub enum MembersEntry {
 
 impl MembersEntry {
     /// For [`apply_members`](crate::driver::ready_loop::apply_members).
-    pub(in crate::driver) fn apply_to(self, core: &mut Core) -> MembersApplied {
+    #[doc(hidden)]
+    pub fn apply_to(self, core: &mut Core) -> MembersApplied {
         match self {
             Self::Change(entry) => core.handle_change_committed(&entry),
             Self::Attributes { index, id, update } => {

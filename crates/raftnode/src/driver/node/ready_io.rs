@@ -106,7 +106,6 @@ impl Driver for Node {
         let has_progress =
             self.last_published.update_progress((vitals, durable, leads_alone, history));
         if has_progress {
-            self.waiters.note_progress(&vitals);
             self.shared.publish(|published| {
                 published.vitals = vitals;
                 published.durable = durable;

@@ -50,8 +50,7 @@ impl Node {
             || self.is_apply_full()
             || self.core.installing()
             || self.ticker.is_inert()
-            || self.sleep.is_asleep
-            || self.waiters.is_timed())
+            || self.sleep.is_asleep)
     }
 }
 

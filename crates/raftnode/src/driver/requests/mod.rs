@@ -6,5 +6,4 @@ mod deadlines;
 pub(super) mod proposal;
 pub(super) mod reads;
 pub(super) mod results;
-pub(super) mod timing;
 pub(super) mod waiters;

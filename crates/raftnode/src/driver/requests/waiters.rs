@@ -9,13 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crossbeam_utils::CachePadded;
-use oarlock_core::{Applied, Busy, ChangeMembersError, ProposeError, Unknown, Vitals};
+use oarlock_core::{Applied, Busy, ChangeMembersError, ProposeError, Unknown};
 use oarlock_membership::{Cluster, ProposalId};
 use parking_lot::Mutex;
 
 use super::deadlines::Deadlines;
 use super::results::{Numbered, NumberedResult, deliver};
-use super::timing::Timing;
 use crate::waiter::Resolver;
 
 /// The number of outdated deadlines that may be kept, in addition to one for each waiting proposal.
@@ -49,8 +48,6 @@ pub(crate) struct Waiters<R> {
     /// table's lock held, and read without it.
     earliest: CachePadded<AtomicU64>,
     pub(crate) epoch: Instant,
-    /// Set if proposals are timed.
-    pub(crate) timing: Option<Timing>,
 }
 
 #[derive(Debug)]
@@ -67,8 +64,6 @@ struct ProposalTable<R> {
 struct PendingProposal<R> {
     incarnation: u64,
     bytes: usize,
-    /// When the proposal was made, if proposals are timed.
-    proposed: Option<Instant>,
     waiter: Waiter<R>,
 }
 
@@ -112,6 +107,17 @@ impl<R> Waiter<R> {
         }
     }
 
+    /// Wakes a single caller. Returns the result instead if its proposal is one of many.
+    #[inline]
+    fn resolve(self, applied: Applied<R>) -> Option<NumberedResult<R>> {
+        match self {
+            Self::Apply(resolver) => resolver.resolve(Ok(applied)),
+            Self::Numbered(one) => return Some((one, Ok(applied))),
+            Self::Members(_) => {}
+        }
+        None
+    }
+
     pub(crate) fn refuse(self, error: ProposeError) {
         match self {
             Self::Apply(resolver) => resolver.resolve(Err(error)),
@@ -132,10 +138,6 @@ pub(crate) trait WaiterTable: Send + Sync + 'static {
     fn expired(&self, now: Instant) -> Vec<ProposalId>;
     /// The next deadline, or an earlier time.
     fn next_deadline(&self) -> Option<Instant>;
-    /// The commit index or the applied index may have changed.
-    fn note_progress(&self, vitals: &Vitals);
-    /// Whether proposals are timed.
-    fn is_timed(&self) -> bool;
     /// How many wait.
     fn len(&self) -> usize;
     /// The memory of their proposals, in bytes.
@@ -161,7 +163,6 @@ impl<R> Waiters<R> {
             table: CachePadded::new(Mutex::new(table)),
             earliest: CachePadded::new(AtomicU64::new(u64::MAX)),
             epoch: Instant::now(),
-            timing: None,
         }
     }
 
@@ -174,7 +175,6 @@ impl<R> Waiters<R> {
         (bytes, max_bytes): (usize, usize),
         waiter: Waiter<R>,
     ) -> bool {
-        let proposed = self.timing.as_ref().map(|_| Instant::now());
         let mut table = self.table.lock();
         if let Err(error) = table.check_room(bytes, max_bytes) {
             drop(table);
@@ -182,7 +182,7 @@ impl<R> Waiters<R> {
             return false;
         }
 
-        let pending = PendingProposal { incarnation: id.incarnation, bytes, proposed, waiter };
+        let pending = PendingProposal { incarnation: id.incarnation, bytes, waiter };
         self.insert(&mut table, id, deadline, pending);
         true
     }
@@ -195,14 +195,13 @@ impl<R> Waiters<R> {
         waiters: impl IntoIterator<Item = (ProposalId, usize, Waiter<R>)>,
     ) -> Vec<(ProposalId, Waiter<R>, ProposeError)> {
         let mut refused = Vec::new();
-        let proposed = self.timing.as_ref().map(|_| Instant::now());
         let mut table = self.table.lock();
         for (id, bytes, waiter) in waiters {
             if let Err(error) = table.check_room(bytes, max_bytes) {
                 refused.push((id, waiter, error));
                 continue;
             }
-            let pending = PendingProposal { incarnation: id.incarnation, bytes, proposed, waiter };
+            let pending = PendingProposal { incarnation: id.incarnation, bytes, waiter };
             self.insert(&mut table, id, deadline, pending);
         }
         refused
@@ -235,7 +234,7 @@ impl<R> Waiters<R> {
     /// Answers a proposal with its result, if its caller waits on this node.
     pub(crate) fn answer(&self, id: ProposalId, applied: Applied<R>) {
         if let Some(pending) = self.take_pending(id)
-            && let Some(numbered) = self.resolve(pending, applied)
+            && let Some(numbered) = pending.waiter.resolve(applied)
         {
             deliver([numbered]);
         }
@@ -260,31 +259,11 @@ impl<R> Waiters<R> {
             drop(table); // a caller that is woken may propose at once
 
             for (_, applied, pending) in chunk.drain(..) {
-                if let Some(result) = pending.and_then(|pending| self.resolve(pending, applied)) {
+                if let Some(result) = pending.and_then(|pending| pending.waiter.resolve(applied)) {
                     numbered.push(result);
                 }
             }
         }
-    }
-
-    /// Wakes a single caller. Returns the result instead if its proposal is one of many.
-    #[inline]
-    fn resolve(
-        &self,
-        pending: PendingProposal<R>,
-        applied: Applied<R>,
-    ) -> Option<NumberedResult<R>> {
-        let PendingProposal { proposed, waiter, .. } = pending;
-        if let Some((timing, proposed)) = self.timing.as_ref().zip(proposed) {
-            timing.report(applied.index, proposed);
-        }
-
-        match waiter {
-            Waiter::Apply(resolver) => resolver.resolve(Ok(applied)),
-            Waiter::Numbered(one) => return Some((one, Ok(applied))),
-            Waiter::Members(_) => {}
-        }
-        None
     }
 
     /// Returns whether a caller still wants the result of a proposal. If its [`Pending`](crate::Pending) was dropped,
@@ -413,16 +392,6 @@ impl<R: Send + 'static> WaiterTable for Waiters<R> {
     fn next_deadline(&self) -> Option<Instant> {
         let nanos = self.earliest.load(Ordering::Relaxed);
         (nanos != u64::MAX).then(|| self.epoch + Duration::from_nanos(nanos))
-    }
-
-    fn note_progress(&self, vitals: &Vitals) {
-        if let Some(timing) = &self.timing {
-            timing.note_progress(vitals);
-        }
-    }
-
-    fn is_timed(&self) -> bool {
-        self.timing.is_some()
     }
 
     fn len(&self) -> usize {

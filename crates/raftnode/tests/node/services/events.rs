@@ -1,15 +1,13 @@
-//! Events for subscribers (O41), the times of proposals, and a transport without handshakes.
+//! Events for subscribers (O41), and a transport without handshakes.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::raft::eraftpb::{Message, MessageType};
-use oarlock_raftnode::status::{NodeEvent, Observer, ProposalTimes, Subscription};
+use oarlock_raftnode::status::{NodeEvent, Subscription};
 use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::{Handler, MemNetwork};
 use oarlock_raftnode::{NodeBuilder, NodeHandle, wire};
-use parking_lot::Mutex;
 
 use crate::services::waits::block_on;
 use crate::support::{Journal, TestCluster, WAIT_TIMEOUT, config, founders, wait_for};
@@ -87,25 +85,15 @@ fn leadership_is_gained_only_when_earlier_entries_are_applied() {
     skip_to(&mut events, &gained);
 }
 
-#[derive(Default)]
-struct Times(Mutex<Vec<ProposalTimes>>);
-
-impl Observer for Times {
-    fn proposal_timed(&self, times: &ProposalTimes) {
-        self.0.lock().push(*times);
-    }
-}
-
 /// Starts the first of so many founders. Returns its node, and the handler that its transport got.
-fn start(count: u64, journal: Journal, times: Arc<Times>) -> (NodeHandle<usize>, Arc<dyn Handler>) {
+fn start(count: u64) -> (NodeHandle<usize>, Arc<dyn Handler>) {
     let (mut log, snapshots) = (MemStore::new(), Arc::new(MemSnapshots::new()));
     let recovered = boot(&mut log, &snapshots, &Boot::New { id: 1, cluster: founders(count) })
         .expect("it boots");
     let transport = Arc::new(MemNetwork::new(1).endpoint(recovered.identity()));
     let mut given = None;
-    let builder =
-        NodeBuilder::new(config().time_proposals(true), recovered, Box::new(log), snapshots);
-    let node = builder.observer(times).start(journal, |handler| {
+    let builder = NodeBuilder::new(config(), recovered, Box::new(log), snapshots);
+    let node = builder.start(Journal::default(), |handler| {
         given = Some(handler);
         Ok(transport)
     });
@@ -113,31 +101,8 @@ fn start(count: u64, journal: Journal, times: Arc<Times>) -> (NodeHandle<usize>,
 }
 
 #[test]
-fn the_time_to_commit_leaves_out_a_slow_apply() {
-    const APPLY: Duration = Duration::from_millis(100);
-    let (journal, times) = (Journal::default(), Arc::<Times>::default());
-    let (node, _) = start(1, journal.clone(), Arc::clone(&times));
-    node.publish("first", Vec::new()).wait().expect("no entry of the node's own follows");
-    let (gate, before) = (journal.gate.lock(), node.vitals().commit);
-    let slow = node.propose("wait");
-
-    wait_for("the commit", || (node.vitals().commit > before).then_some(()));
-    drop([node.status(), node.status()]); // the node thread has handled the proposal
-    std::thread::sleep(APPLY);
-    drop(gate);
-    let index = slow.wait().expect("applied").index;
-    let [timed] = times.0.lock()[..] else { panic!("one proposal") };
-    assert!(
-        timed.index == index
-            && !timed.to_commit.is_zero()
-            && timed.to_apply >= timed.to_commit + APPLY,
-        "{timed:?}"
-    );
-}
-
-#[test]
 fn a_transport_without_handshakes_is_refused_at_its_first_message() {
-    let (node, handler) = start(2, Journal::default(), Arc::default());
+    let (node, handler) = start(2);
     assert!(!node.status().handshake_skipped);
     let mut heartbeat = Message { from: 2, to: 1, term: 5, ..Message::default() };
     heartbeat.set_msg_type(MessageType::MsgHeartbeat);
