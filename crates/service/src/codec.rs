@@ -145,7 +145,7 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
         Ok(Upgrade { findings, is_unsteady, changed_kinds: self.changed_kinds(&again)? })
     }
 
-    /// Leaves out the keys of maps, which another value of the type need not have.
+    /// Leaves out the keys of maps and the texts that are no tags, which another value of the type need not have.
     fn changed_kinds(&self, again: &[u8]) -> Result<BTreeSet<Vec<String>>, CodecError> {
         let changed = kinds::changed(self.body, again).unwrap_or_default();
         if changed.is_empty() {
@@ -434,6 +434,11 @@ fn encode_checked<T: Serialize + DeserializeOwned>(
 
     let again: T = decode_shallow(&bytes[start..], false)?;
     if digest(&again, Detail::Types, max_depth, None)? == before {
+        // Members of 114788d4 end at a text that comes back shorter, so that spelling is stored.
+        if encode(Expected(&bytes[start..]), &again).is_err() {
+            let respelled = encode(bytes[..start].to_vec(), &again)?;
+            return Ok(std::cmp::min_by_key(bytes, respelled, Vec::len));
+        }
         return Ok(bytes);
     }
 

@@ -320,6 +320,7 @@ impl<'w, 'o> ser::Serializer for Walker<'w, 'o> {
     fn serialize_str(mut self, value: &str) -> Hash {
         if let Some(outline) = self.walk.outline.as_mut().filter(|_| self.type_name == "str") {
             value.clone_into(&mut outline.last_name);
+            self.child(value); // as a value, a `str` is the tag of an enum
         }
         Ok(self.written_text(value))
     }
@@ -346,7 +347,10 @@ impl<'w, 'o> ser::Serializer for Walker<'w, 'o> {
         Ok(self.compound(Kind::Sequence, name, true)?.finish())
     }
 
-    fn serialize_unit_variant(self, name: &'static str, _: u32, variant: &'static str) -> Hash {
+    fn serialize_unit_variant(mut self, name: &'static str, _: u32, variant: &'static str) -> Hash {
+        if self.walk.outline.is_some() && self.type_name.ends_with("AdjacentlyTaggedEnumVariant") {
+            self.child(variant);
+        }
         Ok(self.named(name, self.text(variant)))
     }
 

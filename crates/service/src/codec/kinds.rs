@@ -4,10 +4,11 @@
 //! place. A new field only raises counts, and a removed one only lowers them. A changed type does both in one place.
 
 use std::collections::{HashMap, HashSet};
+use std::hash::Hash;
 
 use rmp::Marker;
 
-use super::dropped::{Token, split_value, token};
+use super::dropped::{Token, name_of, split_value, token};
 
 /// The kinds of MessagePack. Widths do not count, since serde reads a number of any width that fits.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -32,32 +33,58 @@ struct Place<'a> {
     is_key: bool,
 }
 
-/// The outermost keys around a value, the rest being empty. Four reach a field of a variant in a nested enum.
-pub(super) type Keys<'a> = [&'a [u8]; 4];
-
-/// How many more values the new encoding has than the stored one, and the keys around the first of them.
-type Counts<'a> = HashMap<(Place<'a>, Kind), (i64, Keys<'a>)>;
+/// The outermost keys and tags around a value, the rest being empty. Six reach a field of a variant in a nested enum.
+pub(super) type Keys<'a> = [&'a [u8]; 6];
 
 /// The keys around each value whose kind differs. Both encodings must be nested within the limit.
-pub(super) fn changed<'a>(mut stored: &'a [u8], mut again: &'a [u8]) -> Option<Vec<Keys<'a>>> {
-    let mut counts = Counts::new();
-    count(&mut stored, Place::default(), Keys::default(), -1, &mut counts)?;
-    count(&mut again, Place::default(), Keys::default(), 1, &mut counts)?;
+pub(super) fn changed<'a>(stored: &'a [u8], again: &'a [u8]) -> Option<Vec<Keys<'a>>> {
+    let by_place = counted(stored, again, |place, _| Some(place))?;
+    let raised: HashSet<_> =
+        by_place.iter().filter(|(_, count)| **count > 0).map(|((place, _), _)| place).collect();
+    let changed: HashSet<_> = lowered(&by_place).filter(|place| raised.contains(place)).collect();
+    if changed.is_empty() {
+        return Some(Vec::new());
+    }
 
-    let raised = counts.iter().filter(|(_, (count, _))| *count > 0);
-    let raised: HashSet<_> = raised.map(|((place, _), _)| place).collect();
-    let changed =
-        counts.iter().filter(|((place, _), (count, _))| *count < 0 && raised.contains(place));
-    Some(changed.map(|(_, (_, outer))| *outer).collect())
+    // Keys may be data, and then are many. So they are counted only for the places that have changed.
+    let by_keys = counted(stored, again, |place, keys| changed.contains(&place).then_some(keys))?;
+    Some(lowered(&by_keys).copied().collect())
 }
 
-/// Takes one value, and adds `step` to the counts of all that it contains.
-fn count<'a>(
+fn lowered<G>(counts: &HashMap<(G, Kind), i64>) -> impl Iterator<Item = &G> {
+    counts.iter().filter(|(_, count)| **count < 0).map(|((group, _), _)| group)
+}
+
+/// How many more values of each kind `again` has than `stored`, in each group that `group_of` gives.
+fn counted<'a, G: Eq + Hash>(
+    stored: &'a [u8],
+    again: &'a [u8],
+    group_of: impl Fn(Place<'a>, Keys<'a>) -> Option<G>,
+) -> Option<HashMap<(G, Kind), i64>> {
+    let mut counts = HashMap::new();
+    for (mut bytes, step) in [(stored, -1), (again, 1)] {
+        visit(&mut bytes, Place::default(), Keys::default(), &mut |place, keys, kind| {
+            if let Some(group) = group_of(place, keys) {
+                *counts.entry((group, kind)).or_default() += step;
+            }
+        })?;
+    }
+    Some(counts)
+}
+
+fn with<'a>(mut keys: Keys<'a>, key: &'a [u8]) -> Keys<'a> {
+    if let Some(free) = keys.iter_mut().find(|key| key.is_empty()) {
+        *free = key;
+    }
+    keys
+}
+
+/// Takes one value, and passes it and all that it contains to `count`.
+fn visit<'a>(
     rest: &mut &'a [u8],
     place: Place<'a>,
-    outer: Keys<'a>,
-    step: i64,
-    counts: &mut Counts<'a>,
+    mut outer: Keys<'a>,
+    count: &mut impl FnMut(Place<'a>, Keys<'a>, Kind),
 ) -> Option<()> {
     let marker = Marker::from_u8(*rest.first()?);
     let token = token(rest)?;
@@ -71,22 +98,24 @@ fn count<'a>(
         (Token::Other, Marker::F32 | Marker::F64) => Kind::Float,
         (Token::Other, _) => Kind::Integer,
     };
-    counts.entry((place, kind)).or_insert((0, outer)).0 += step;
+    count(place, outer, kind);
 
     match token {
         Token::Array(len) => {
             let element = Place { depth: place.depth + 1, ..place };
-            (0..len).try_for_each(|_| count(rest, element, outer, step, counts))
+            (0..len).try_for_each(|_| visit(rest, element, outer, count))
         }
-        Token::Map(len) => (0..len).try_for_each(|_| {
+        Token::Map(len) => (0..len).try_for_each(|at| {
             let key = split_value(rest)?;
-            count(&mut &*key, Place { is_key: true, ..place }, outer, step, counts)?;
+            visit(&mut &*key, Place { is_key: true, ..place }, outer, count)?;
 
-            let mut around_value = outer;
-            if let Some(free) = around_value.iter_mut().find(|key| key.is_empty()) {
-                *free = key;
+            let value = *rest;
+            visit(rest, Place { key, ..Place::default() }, with(outer, key), count)?;
+            // A tagged enum writes the name of its variant as its first value.
+            if at == 0 && !name_of(value).is_empty() {
+                outer = with(outer, &value[..value.len() - rest.len()]);
             }
-            count(rest, Place { key, ..Place::default() }, around_value, step, counts)
+            Some(())
         }),
         _ => Some(()),
     }

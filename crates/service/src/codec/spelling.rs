@@ -18,7 +18,7 @@ fn hash_of_number(text: &str) -> Option<u64> {
     if !text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E')) {
         return None;
     }
-    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let unsigned = text.trim_prefix('-'); // no decimal is written with a plus, but a telephone number is
     let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
 
@@ -28,7 +28,7 @@ fn hash_of_number(text: &str) -> Option<u64> {
     }
     let significant = digits.trim_matches('0');
     if significant.is_empty() {
-        return Some(0); // zero has no sign and no exponent
+        return (whole.len() < 2).then_some(0); // zero has no sign and no exponent
     }
 
     let trailing_zeros = digits.len() - digits.trim_end_matches('0').len();

@@ -6,7 +6,9 @@ use std::io::Cursor;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::tests::upgrade;
-use super::{Findings, Form, Original, decode_state, hashes, sample, typed_hash, write_state};
+use super::{
+    Findings, Form, Original, decode_state, encode_answer, hashes, sample, typed_hash, write_state,
+};
 use crate::Service;
 
 /// A text that is not declared as one. It loses the zeros at its end when it is read, as some decimals do.
@@ -32,10 +34,12 @@ fn refusing_hashes(value: &impl Serialize) -> [Option<u64>; 3] {
 
 #[test]
 fn the_spellings_of_a_value_have_one_hash_and_other_values_another() {
-    let values: [&[&str]; 18] = [
-        &["0", "-0", "0.00", "-0.00", "0E-18", "+0e+3", ".0"],
-        &["5", "5.00", "+5", "5.", "0.5e1", "500E-2"],
+    let values: [&[&str]; 20] = [
+        &["0", "-0", "0.00", "-0.00", "0E-18", "0e+3", ".0"],
+        &["5", "5.00", "5.", "0.5e1", "500E-2"],
         &["-5", "-5.0"],
+        &["+5"],
+        &["0000"],
         &["50", "5e1", "5E+1", "50.0"],
         &["0.5", "0.50", ".5", "5e-1"],
         &["0.05", "5E-2"],
@@ -97,6 +101,12 @@ fn a_state_that_comes_back_in_a_shorter_spelling_is_stored_and_loaded() {
     assert!(matches!(verdict, Ok(Ok(()))), "V4: {verdict:?}");
     let loaded = decode_state::<Amount>(spool.get_ref()).map(|(stored, _)| stored.value.0);
     assert_eq!(loaded.ok().as_deref(), Some("10"), "V2");
+}
+
+#[test]
+fn a_command_is_proposed_in_the_spelling_that_comes_back() {
+    let encoded = |text: &str| encode_answer(&Amount(text.into()), usize::MAX).expect("V3");
+    assert_eq!(encoded("10.00"), encoded("10"), "V2");
 }
 
 #[test]

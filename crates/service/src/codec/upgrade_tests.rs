@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::tests::upgrade;
-use super::{decode_answer, encode, hashes};
+use super::{decode_answer, encode, hashes, outline_of};
 
 fn changed_kind<T: Serialize + DeserializeOwned>(json: &str) -> Option<String> {
     upgrade::<T>(json, &[]).changed_kinds.first().map(|names| names.join("."))
@@ -190,6 +190,38 @@ fn a_value_that_becomes_a_list_has_changed_its_kind() {
     ] {
         assert_eq!(changed_kind::<State>(json).as_deref(), changed, "V8: {json}");
     }
+}
+
+#[test]
+fn a_changed_kind_is_found_in_its_own_variant_however_that_is_tagged() {
+    macro_rules! check {
+        ($json:literal, $names:literal $(, $tag:meta)*) => {{
+            #[derive(Serialize, Deserialize)]
+            $(#[serde($tag)])*
+            enum Operation {
+                Visit { amount: u8 },
+                Add { note: String, amount: f64 },
+            }
+            let changed = upgrade::<Vec<Operation>>($json, &[]).changed_kinds;
+            assert_eq!(Vec::from_iter(changed.iter().map(|names| names.join("."))), [$names], "V8");
+
+            let visit = outline_of(&[Operation::Visit { amount: 1 }]).expect("it is shallow");
+            assert!(visit.has_name("Visit") && !visit.has_name("Add"), "V8");
+        }};
+    }
+    // JSON sorts the keys, so the tag is called `_` to come first.
+    check!(r#"[{"Visit":{"amount":1}},{"Add":{"amount":1,"note":"a"}}]"#, "Add.amount");
+    check!(
+        r#"[{"_":"Visit","amount":1},{"_":"Add","amount":1,"note":"a"}]"#,
+        "Add.amount",
+        tag = "_"
+    );
+    check!(
+        r#"[{"_":"Visit","c":{"amount":1}},{"_":"Add","c":{"amount":1,"note":"a"}}]"#,
+        "Add.c.amount",
+        tag = "_",
+        content = "c"
+    );
 }
 
 /// A limit of V8.

@@ -46,7 +46,7 @@ impl<R> ApplyQueue<R> {
                 self.replay_request = Some(FingerprintRequest { is_replay: true, ..request });
             }
         }
-        if let ComparisonStep::Answer { index, .. } = step
+        if let ComparisonStep::Answer { index, unordered: Some(_), .. } = step
             && let Some(service) = self.shared.service.as_ref().filter(|_| by == self.shared.id)
         {
             service.settle_hash(index);

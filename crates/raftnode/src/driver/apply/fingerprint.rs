@@ -65,5 +65,10 @@ fn compute(shared: &NodeState, index: u64, hashing: Hashing) -> Option<Hashes> {
             );
         }
     }
-    found.ok()?
+
+    let hashes = found.ok().flatten();
+    if let (None, Some(service)) = (hashes, &shared.service) {
+        service.settle_hash(index);
+    }
+    hashes
 }

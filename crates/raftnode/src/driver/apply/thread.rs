@@ -139,12 +139,13 @@ fn apply_steps<S: StateMachine>(
         if let Some(step) = step {
             machine.step(step, false)?;
         } else if apply.queue.is_at_command() {
+            // This comes first, since a caller may stop the member as soon as it is answered.
+            if let Some(service) = &apply.shared().service {
+                service.note_command(apply.queue.applied() + 1);
+            }
             let applied = apply_commands(machine, apply, held);
             answer_held(apply.queue, held); // also after an error: these commands have taken effect
             applied?;
-            if let Some(service) = &apply.shared().service {
-                service.note_command(apply.queue.applied());
-            }
         } else {
             return end_batch(machine, apply);
         }

@@ -55,7 +55,7 @@ pub(crate) struct ServiceWatch {
     state: Weak<dyn ServiceState>,
     /// Whether a command was applied since the last comparison began.
     pub(crate) has_uncompared_command: AtomicBool,
-    /// The index of the last command that was applied since the start.
+    /// The index at which the last run of commands since the start began. No comparison lies within a run.
     last_command: AtomicU64,
     /// The last comparison for which this member's answer was applied, or for which it has no hash.
     settled_hash: AtomicU64,
