@@ -4,7 +4,7 @@
 //! `-name` means `--name`. A flag that is no boolean takes its value after `=` or as the next word; a boolean only
 //! after `=`. Booleans and numbers have the syntax of Go's `strconv`.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, convert::Infallible, path::PathBuf, time::Duration};
 
 use clap::Command;
 
@@ -115,6 +115,11 @@ pub(crate) enum ValueError {
     OutOfRange,
     #[error("a time is expected, such as 90s or 1h30m")]
     Time,
+}
+
+/// Takes any text for a path. clap's own parser refuses an empty one.
+pub(super) fn path(text: &str) -> Result<PathBuf, Infallible> {
+    Ok(text.into())
 }
 
 /// Parses a boolean as `strconv.ParseBool` does.

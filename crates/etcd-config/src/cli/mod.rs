@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{ArgAction::Set, Args, Parser, Subcommand, ValueEnum};
+use clap::{ArgAction::Set, Args, Parser, Subcommand, ValueEnum, builder::PossibleValue};
 use oarlock_membership::Levels;
 
 mod demand;
@@ -151,7 +151,7 @@ pub struct ServeFlags {
     #[arg(help_heading = MEMBER)]
     pub data_dir: Option<PathBuf>,
     /// A dedicated directory for the write-ahead log [default: member/wal in the data directory].
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = go::path)]
     #[arg(help_heading = MEMBER)]
     pub wal_dir: Option<PathBuf>,
     /// URLs to listen on for the other members.
@@ -297,7 +297,8 @@ pub struct ServeFlags {
     #[arg(help_heading = MONITORING)]
     pub(crate) listen_metrics_urls: String,
     /// With "extensive", /metrics has the latency of each gRPC method.
-    #[arg(long, value_parser = ["basic", "extensive"], value_name = "DETAIL", default_value = "basic")]
+    #[arg(long, value_name = "DETAIL", default_value = "basic")]
+    #[arg(value_parser = ["basic".into(), "extensive".into(), PossibleValue::new("").hide(true)])]
     #[arg(help_heading = MONITORING)]
     pub(crate) metrics: String,
     /// The largest number of learners, checked when this member is asked to add one. A value other than 1 needs library

@@ -9,7 +9,7 @@ use clap::{
 };
 
 use super::{
-    CHECK_CONFIG, Cli, Tool,
+    CHECK_CONFIG, Cli, ExportFlags, RestoreFlags, SnapshotTool, Tool,
     demand::is_demand,
     etcd_flags, file, gates, go,
     settings::{Setting, Source, has_name, own_flag},
@@ -31,6 +31,9 @@ const BESIDE_FILE: [&str; 7] = [
     "strict-auth-check",
     "bootstrap-with-majority",
 ];
+/// The flags whose empty value is skipped, as in etcd. Others that may be empty give that value its meaning themselves.
+const SKIPPED_IF_EMPTY: [&str; 4] =
+    ["listen-peer-urls", "listen-client-urls", "initial-advertise-peer-urls", "log-level"];
 
 /// Why the command line is not valid.
 #[derive(Debug)]
@@ -139,7 +142,7 @@ pub fn parse(
         args.remove(1);
     }
 
-    let command = Cli::command();
+    let command = without_empty_variables(Cli::command(), &env);
     let go::Words { own: mut args, mut settings } = go::words(&command, args)
         .map_err(|go::ValueApart { flag }| CliError::ValueApart { flag })?;
     let alone = match_alone(&command, &args, is_check)
@@ -152,6 +155,7 @@ pub fn parse(
             settings.extend(variables(&command, env, &mut warnings));
             demand = find_demand(&settings);
             settings = with_file(&command, settings, &mut warnings, &mut demand)?;
+            settings.retain(|it| !(it.value.is_empty() && SKIPPED_IF_EMPTY.contains(&&*it.name)));
             check_shadowed(&command, &settings)?;
             // The last of several counts.
             settings.sort_by_key(|setting| setting.source == Source::CommandLine);
@@ -183,7 +187,31 @@ pub fn parse(
     if is_check {
         cli.tool = Some(Tool::CheckConfig);
     }
+    drop_empty_wal_dir(&mut cli);
     Ok(Parsed { cli, warnings, settings })
+}
+
+/// Keeps the subcommands from reading the variables that are empty in `env`. `etcdctl` skips those.
+fn without_empty_variables(command: Command, env: &[(String, String)]) -> Command {
+    let command = command.mut_args(|arg| {
+        let is_empty = |(name, value): &(String, String)| {
+            value.is_empty() && arg.get_env() == Some(name.as_ref())
+        };
+        if env.iter().any(is_empty) { arg.env(None) } else { arg }
+    });
+    command.mut_subcommands(|tool| without_empty_variables(tool, env))
+}
+
+/// An empty `--wal-dir` means none, as in etcd and `etcdutl`.
+fn drop_empty_wal_dir(cli: &mut Cli) {
+    let wal_dir = match &mut cli.tool {
+        Some(Tool::Snapshot(
+            SnapshotTool::Restore(RestoreFlags { wal_dir, .. })
+            | SnapshotTool::Export(ExportFlags { wal_dir, .. }),
+        )) => wal_dir,
+        _ => &mut cli.serve.wal_dir,
+    };
+    wal_dir.take_if(|dir| dir.is_empty());
 }
 
 /// Parses the command line without variables and file. After `check-config`, the help is that subcommand's.
@@ -463,6 +491,18 @@ mod tests {
             ("--pre-vote=True", true),
         ] {
             assert_eq!(parse(line, &[]).expect(line).cli.serve.pre_vote, expected, "{line:?}");
+        }
+    }
+
+    #[test]
+    fn subcommands_skip_an_empty_wal_dir() {
+        let parsed = parse("snapshot restore file --wal-dir=", &[]).expect("valid");
+        assert_matches!(
+            parsed.cli.tool,
+            Some(Tool::Snapshot(SnapshotTool::Restore(RestoreFlags { wal_dir: None, .. })))
+        );
+        for flag in ["--data-dir=", "--initial-advertise-peer-urls="] {
+            parse(&format!("snapshot restore file {flag}"), &[]).expect_err(flag);
         }
     }
 

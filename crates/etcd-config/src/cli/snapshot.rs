@@ -2,7 +2,7 @@
 
 use std::{fmt, path::PathBuf, time::Duration};
 
-use clap::{ArgAction::Set, Args, Subcommand, ValueEnum};
+use clap::{ArgAction::Set, Args, Subcommand, ValueEnum, builder::NonEmptyStringValueParser};
 use oarlock_membership::Levels;
 
 use super::{DEFAULT_BUMP, TailChoice, UNSAFE, go};
@@ -115,7 +115,7 @@ pub struct ExportFlags {
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
     /// The directory of the log, if it was moved or copied since the member's last start.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = go::path)]
     pub wal_dir: Option<PathBuf>,
     /// What to do with entries in the log that are not known to be committed.
     ///
@@ -164,7 +164,7 @@ pub struct RestoreFlags {
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// A dedicated directory for the write-ahead log.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = go::path)]
     pub wal_dir: Option<PathBuf>,
     /// Human-readable name of this member.
     #[arg(long, default_value = "default")]
@@ -177,6 +177,8 @@ pub struct RestoreFlags {
     pub initial_cluster_token: String,
     /// URLs at which the other members reach this one.
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    // `etcdutl` refuses it, where the server skips it
     pub initial_advertise_peer_urls: String,
     /// The quota with which the member will be started. The restore warns if the state does not fit.
     #[arg(long, value_name = "BYTES", allow_negative_numbers = true)]

@@ -234,7 +234,16 @@ impl Config {
     /// # Errors
     /// A flag is not valid, or contradicts another. The message names it.
     pub fn new(flags: &ServeFlags) -> Result<Self, ConfigError> {
-        Self::on_machine(flags, wildcard::default_route_address)
+        let config = Self::on_machine(flags, wildcard::default_route_address)?;
+
+        // With a list that a template has left empty, each machine would bootstrap a cluster of its own.
+        let is_list_empty = flags.initial_cluster.as_deref() == Some("");
+        if is_list_empty && config.discovery.is_none() && !config.may_have_data() {
+            return Err(invalid("--initial-cluster is empty, and this member has no data").help(
+                "list the members as name=url,..., or leave the flag out for a cluster of one",
+            ));
+        }
+        Ok(config)
     }
 
     /// `address` finds the address of the machine.
@@ -293,8 +302,11 @@ impl Config {
         };
 
         let for_clients = [&listen_client[..], &listen_client_http, &listen_metrics].concat();
-        let advertise_client =
-            advertised("--advertise-client-urls", &flags.advertise_client_urls, Side::Clients)?;
+        let client_urls = match flags.advertise_client_urls.as_str() {
+            "" => DEFAULT_CLIENT_URL,
+            urls => urls,
+        };
+        let advertise_client = advertised("--advertise-client-urls", client_urls, Side::Clients)?;
         let client_origin =
             Origin::of(&advertise_client, DEFAULT_CLIENT_URL, &listen_client, address);
         let given_client = advertise_client.clone();
@@ -381,7 +393,7 @@ impl Config {
             },
             name: flags.name.clone(),
             data_dir,
-            wal_dir: flags.wal_dir.clone().filter(|dir| !dir.as_os_str().is_empty()),
+            wal_dir: flags.wal_dir.clone(),
             client_certificates,
             peer_certificates,
             users,
@@ -517,7 +529,7 @@ fn given_list(flags: &ServeFlags, advertise_peer: &[String]) -> Result<Option<Li
     let Some(list) = &flags.initial_cluster else { return Ok(None) };
     let is_default_member =
         flags.name == "default" && same_urls(advertise_peer, &[DEFAULT_PEER_URL]);
-    if list == DEFAULT_CLUSTER && !is_default_member {
+    if list.is_empty() || (list == DEFAULT_CLUSTER && !is_default_member) {
         return Ok(None);
     }
 
@@ -611,7 +623,7 @@ fn quota(flags: &ServeFlags) -> Option<u64> {
 /// How much history is kept. As in etcd, a number alone means hours, or revisions in the mode `revision`.
 fn retention(flags: &ServeFlags) -> Result<Retention, ConfigError> {
     let by_revision = match flags.auto_compaction_mode.as_str() {
-        "periodic" => false,
+        "" | "periodic" => false,
         "revision" => true,
         other => {
             return Err(invalid(format!(

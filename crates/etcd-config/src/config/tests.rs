@@ -48,6 +48,33 @@ fn an_empty_list_allows_all_host_names_and_no_origin() {
 }
 
 #[test]
+fn an_empty_value_means_the_default_where_it_does_in_etcd() {
+    let defaults = format!("{:?}", config("").expect("defaults"));
+    for line in [
+        "--wal-dir=",
+        "--wal-dir=earlier --wal-dir=",
+        "--auto-compaction-mode= --auto-compaction-retention=",
+        "--metrics=",
+        "--listen-peer-urls= --initial-advertise-peer-urls=",
+        "--listen-client-urls=",
+        "--listen-client-urls=http://localhost:2379 --advertise-client-urls=",
+    ] {
+        assert_eq!(format!("{:?}", config(line).expect(line)), defaults, "{line}");
+    }
+}
+
+#[test]
+fn an_empty_list_of_members_bootstraps_no_cluster() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let line = format!("--initial-cluster= --data-dir {}", dir.path().display());
+    config(&line).expect_err("each machine would run alone");
+
+    std::fs::create_dir(dir.path().join("member")).expect("created");
+    oarlock_wal::Options::new().create(dir.path().join("member/wal"), b"").expect("a log");
+    config(&line).expect("a member with data needs no list");
+}
+
+#[test]
 fn defaults_follow_other_flags() {
     let config = config("--name n --snapshot-count 1000 --quota-backend-bytes=-1").expect("valid");
     assert_eq!(config.data_dir, PathBuf::from("n.oarlock"));

@@ -158,6 +158,23 @@ fn an_error_names_the_variable_that_a_value_came_from() {
     });
 }
 
+#[test]
+fn subcommands_skip_empty_variables_as_etcdctl_does() {
+    scenario("empty variables", |scratch| {
+        // Neither command gets as far as a connection.
+        for (line, expected) in [
+            ("snapshot status absent.db", "absent.db"),
+            ("snapshot save backup.db --endpoints https://127.0.0.1:1", "needs a CA"),
+        ] {
+            let names = ["WRITE_OUT", "CACERT", "CERT", "KEY", "INSECURE_SKIP_TLS_VERIFY"];
+            let variables = names.map(|name| (format!("ETCDCTL_{name}"), ""));
+            let (_, _, log) = run(oarlock(scratch.path(), line).envs(variables))?;
+            assert!(log.contains(expected), "{line}: {log}");
+        }
+        Ok(())
+    });
+}
+
 fn printed(line: &str) -> String {
     let (code, out, log) = run(&mut oarlock(Path::new("."), line)).expect("it runs");
     assert_eq!(code, Some(0), "{line}: {log}");
