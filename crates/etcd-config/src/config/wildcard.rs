@@ -140,7 +140,9 @@ impl Config {
         let needs_tls = self.listen_peer.iter().all(|listen| listen.is_secure);
         let is_undialable = |url: &String| {
             let Some(parts) = UrlParts::of(url) else { return false };
-            let has_moved = parts.address().is_some_and(|recorded| !is_local(recorded));
+            let has_moved = parts.address().is_some_and(|recorded| {
+                !is_local(recorded) || !self.listens_for_peers_at(recorded, &parts)
+            });
             let lacks_tls = needs_tls && !parts.is_secure();
             parts.host() == "localhost" || (is_derived && (has_moved || lacks_tls))
         };
@@ -162,6 +164,15 @@ impl Config {
             own.peer_urls.join(","),
             own.id
         ))
+    }
+
+    /// Whether a listener for peers has the scheme and the port of `url`, whose host is the local `address`.
+    fn listens_for_peers_at(&self, address: IpAddr, url: &UrlParts<'_>) -> bool {
+        let with_scheme = self.listen_peer.iter().filter(|it| it.is_secure == url.is_secure());
+        with_scheme.filter_map(ListenUrl::tcp).any(|bound| {
+            Some(bound.port()) == url.port()
+                && (bound.ip().is_unspecified() || bound.ip() == address)
+        })
     }
 }
 
@@ -255,10 +266,14 @@ mod tests {
     #[test]
     fn a_derived_url_is_warned_of_if_the_machine_has_moved_or_demands_tls() {
         const TLS: &str = "--listen-peer-urls https://0.0.0.0:7 --peer-auto-tls";
+        const BOTH: &str = "--listen-peer-urls http://0.0.0.0:7,http://10.0.0.1:8";
         for (line, bootstrapped, recorded, advice) in [
             (WIDE, "http://10.0.0.1:7", "http://10.0.0.1:7", None),
             (WIDE, "http://10.0.0.9:7", "http://10.0.0.9:7", Some("=http://10.0.0.1:7`")),
             (WIDE, "http://10.0.0.1:7", "http://192.0.2.1:7", None),
+            (WIDE, "http://10.0.0.1:8", "http://10.0.0.1:8", Some("=http://10.0.0.1:7`")),
+            (WIDE, "http://10.0.0.1:7", "http://10.0.0.1:8", None),
+            (BOTH, "http://10.0.0.1:8", "http://10.0.0.1:8", None),
             (TLS, "http://10.0.0.1:7", "http://10.0.0.1:7", Some("=https://10.0.0.1:7`")),
             (TLS, "http://10.0.0.1:7", "https://10.0.0.1:7", None),
         ] {
