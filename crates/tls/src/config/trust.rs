@@ -190,7 +190,8 @@ impl TrustStore {
             let mut later =
                 by_end.iter().take_while(|(other, _)| other.not_after > validity.not_after);
             let is_replaced = later.any(|(other, covers)| {
-                other.not_before >= validity.not_before
+                other.subject == validity.subject
+                    && other.not_before >= validity.not_before
                     && issued.iter().zip(covers).all(|(a, b)| a <= b)
             });
             let mut validity = validity.clone();

@@ -18,7 +18,7 @@ pub enum Usage {
     Own,
     /// This side trusts it.
     Ca,
-    /// This side trusts it beside a later one, and its own certificates do not need it.
+    /// This side trusts it beside a later one with the same subject, and its own certificates do not need it.
     ReplacedCa,
 }
 
@@ -141,5 +141,18 @@ mod tests {
         assert_eq!(usages(&new, &both), [Usage::Own, Usage::ReplacedCa, Usage::Ca], "C13");
         assert_eq!(usages(&old, &both), [Usage::Own, Usage::Ca, Usage::Ca], "C13");
         assert_eq!(usages(&new, &both[..1]), [Usage::Own, Usage::Ca], "C13");
+    }
+
+    #[test]
+    fn a_ca_of_clients_is_not_replaced_by_a_later_one_of_another_name() {
+        let now = SystemTime::now();
+        let of_clients =
+            Request::new(["a"]).common_name("clients").valid(now - 300 * DAY, now + DAY);
+        let of_clients = of_clients.self_signed().expect("issued");
+        let own = Request::new(["a"]).common_name("members").valid(now, now + 300 * DAY);
+        let own = own.self_signed().expect("issued");
+
+        let trusted = &validities(&own, &[of_clients.cert(), own.cert()])[1];
+        assert!(trusted.needs_renewal(now), "C13: {trusted}");
     }
 }
