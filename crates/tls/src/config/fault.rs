@@ -56,9 +56,11 @@ pub enum HandshakeFault {
         /// The hosts in the certificate.
         hosts: String,
     },
-    /// The certificate is for another purpose: its extended key usage lacks `clientAuth` or `serverAuth`.
+    /// The certificate is for another purpose: its extended key usage, or that of an intermediate CA, lacks
+    /// `clientAuth` or `serverAuth`.
     #[error(
-        "its certificate may not be used for this direction: its extended key usage needs clientAuth and serverAuth"
+        "its certificate may not be used for this direction: its extended key usage needs clientAuth and serverAuth, \
+         and so does that of every CA in its chain that has one"
     )]
     WrongPurpose,
     /// The certificate is that of a CA, and is not itself in the trusted file.
