@@ -47,6 +47,9 @@ impl Options {
     /// Starts a sweep (garbage collection) after this many bytes were appended or released, or after 16 times the size
     /// of the last sweep's tables if that is more. Defaults to 256 MiB, and is at least two segments. A lower value
     /// keeps the files smaller, and shortens the replay at a start. Removing many groups starts a sweep too.
+    ///
+    /// Choose more than is appended in about a second. A sweep frees at most this much, so with less the files grow
+    /// until the writes slow down.
     #[must_use]
     pub const fn sweep_bytes(mut self, bytes: u64) -> Self {
         self.sweep_bytes = bytes;
