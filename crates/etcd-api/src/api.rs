@@ -18,6 +18,7 @@ use crate::{
     leases,
     limits::RequestLimits,
     metrics::ClientCounts,
+    monitors::MonitorPorts,
     node::{Backend, Node, NodeParts},
     services::{Api, Backups, StreamShutdown},
     tasks::{
@@ -61,7 +62,7 @@ pub struct ClientPorts {
     /// The ports that serve everything but gRPC.
     pub http: Listeners,
     /// The ports that serve only health and metrics.
-    pub monitors: Listeners,
+    pub monitors: MonitorPorts,
     /// Lowers the limit of simultaneous requests on a connection.
     pub max_streams: Option<u32>,
 }
@@ -144,7 +145,6 @@ impl EtcdApi {
         }
         let routes = http::ClientRoutes::new(grpc, http, &browser_access);
         let monitor_routes = http::monitoring_routes(node.clone(), limits.quota_bytes);
-        let monitor_routes = http::for_listed_origins(monitor_routes, &browser_access);
 
         chores.spawn(node.purger().clone().run());
         let (transport, sheds) = node.shedding_parts();
@@ -181,10 +181,10 @@ impl EtcdApi {
     ///
     /// # Errors
     /// The system's error for a socket.
-    pub fn serve(&self, ports: ClientPorts, threads: &ConnectionThreads) -> io::Result<Tasks> {
+    pub fn serve(&self, mut ports: ClientPorts, threads: &ConnectionThreads) -> io::Result<Tasks> {
         let mut tasks =
             Tasks { ports: JoinSet::new(), lasting: std::mem::take(&mut self.chores.lock()) };
-        let [mut to_clients, mut to_http, mut to_monitors] = [const { Vec::new() }; 3];
+        let [mut to_clients, mut to_http] = [const { Vec::new() }; 2];
         let client_routes =
             if ports.http.ports.is_empty() { &self.routes.both } else { &self.routes.grpc };
         for thread in threads.handles() {
@@ -195,15 +195,14 @@ impl EtcdApi {
             let clients = self.service(client_routes, thread, ports.max_streams);
             to_clients.push(Service { calls: Some(queue), ..clients });
             to_http.push(self.service(&self.routes.http, thread, ports.max_streams));
-            let monitors = self.service(&self.monitor_routes, thread, ports.max_streams);
-            to_monitors.push(Service { shedding: watch::channel(false).1, ..monitors });
         }
 
         let refusals = self.node.refused_clients();
         let stopping = self.stop.subscribe();
         ports.clients.serve(&to_clients, refusals, &stopping, &mut tasks.ports)?;
         ports.http.serve(&to_http, refusals, &stopping, &mut tasks.ports)?;
-        ports.monitors.serve(&to_monitors, refusals, &stopping, &mut tasks.ports)?;
+        ports.monitors.serve_node(self.monitor_routes.clone())?;
+        tasks.ports.spawn_on(ports.monitors.until_stopped(stopping), &self.workers);
         Ok(tasks)
     }
 

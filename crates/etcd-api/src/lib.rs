@@ -27,6 +27,9 @@ pub use limits::RequestLimits;
 mod metrics;
 pub use metrics::Metrics;
 
+mod monitors;
+pub use monitors::MonitorPorts;
+
 mod node;
 pub use node::NodeParts;
 

@@ -17,6 +17,8 @@ use crate::{error::Error, http::json, node::Backend, replica::quota, tasks::leve
 /// How long a check waits for a read. Probes give up after a few seconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
+const NO_LEADER: &str = "RAFT NO LEADER";
+
 #[derive(Clone)]
 struct Checked<B> {
     backend: B,
@@ -53,6 +55,30 @@ pub(crate) fn routes<B: Backend>(backend: B, quota: Option<u64>) -> Router {
     routes.with_state(Checked { backend, quota })
 }
 
+/// The endpoints of a member that has no node yet, as while it waits for other founders. A restart would not help it.
+pub(super) fn starting_routes() -> Router {
+    let health = async |RawQuery(query): RawQuery| {
+        let needs_leader = !has_parameter(&query.unwrap_or_default(), "serializable", "true");
+        health_answer(needs_leader.then(|| NO_LEADER.to_owned()))
+    };
+
+    let mut routes = Router::new().route("/health", get(health));
+    for (path, checks, answer) in [
+        ("/livez", LIVEZ, (StatusCode::OK, "ok\n")),
+        (
+            "/readyz",
+            READYZ,
+            (StatusCode::SERVICE_UNAVAILABLE, "[-]the member is starting: see its log\n"),
+        ),
+    ] {
+        routes = routes.route(path, get(answer));
+        for check in checks {
+            routes = routes.route(&format!("{path}/{}", check.name()), get(answer));
+        }
+    }
+    routes
+}
+
 /// A member is healthy if it can serve, as in etcd: no alarm is raised, there is a leader, and a linearizable read
 /// succeeds. `?serializable=true` leaves out the leader, and `?exclude=NOSPACE` that alarm and a full disk.
 ///
@@ -61,6 +87,10 @@ async fn health<B: Backend>(
     State(Checked { backend, quota }): State<Checked<B>>,
     RawQuery(query): RawQuery,
 ) -> Response {
+    health_answer(complaint(&backend, quota, &query.unwrap_or_default()).await)
+}
+
+fn health_answer(complaint: Option<String>) -> Response {
     /// As in etcd, `true` is a string.
     #[derive(Serialize)]
     struct Health {
@@ -68,8 +98,7 @@ async fn health<B: Backend>(
         reason: String,
     }
 
-    let query = query.unwrap_or_default();
-    match complaint(&backend, quota, &query).await {
+    match complaint {
         None => json(StatusCode::OK, &Health { health: "true", reason: String::new() }),
         Some(reason) => json(StatusCode::SERVICE_UNAVAILABLE, &Health { health: "false", reason }),
     }
@@ -95,7 +124,7 @@ async fn complaint(backend: &impl Backend, quota: Option<u64>, query: &str) -> O
         return Some("DATA DELETED".to_owned());
     }
     if vitals.leader == 0 {
-        return Some("RAFT NO LEADER".to_owned());
+        return Some(NO_LEADER.to_owned());
     }
     if !has_parameter(query, "exclude", "NOSPACE") && backend.is_disk_full().await {
         return Some("DISK FULL".to_owned());

@@ -43,6 +43,13 @@ pub(crate) fn monitoring_routes<B: Observed>(backend: B, quota: Option<u64>) -> 
         .merge(health::routes(backend, quota).route_layer(count))
 }
 
+/// These endpoints while the member has no node.
+pub(crate) fn starting_routes() -> Router {
+    const METRICS: &str = "# TYPE etcd_server_has_leader gauge\netcd_server_has_leader 0\n";
+    let metrics = async || body(StatusCode::OK, PROMETHEUS, METRICS.to_owned());
+    health::starting_routes().route("/metrics", get(metrics))
+}
+
 async fn count_health<B: Observed>(
     State(backend): State<B>,
     uri: Uri,

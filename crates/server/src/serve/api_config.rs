@@ -26,10 +26,7 @@ pub(super) fn of(config: &Config, users: UsersConfig) -> ApiConfig {
             flags::Retention::Time(time) => Retention::Time(time),
             flags::Retention::Revisions(count) => Retention::Revisions(count),
         },
-        browser_access: BrowserAccess {
-            origins: AllowList::new(&config.cors_origins),
-            hosts: AllowList::new(&config.host_whitelist),
-        },
+        browser_access: browser_access(config),
         json_gateway: config.json_gateway,
         election_timeout: config.election_timeout(),
         backup_dir: config.data_dir.clone(),
@@ -37,6 +34,13 @@ pub(super) fn of(config: &Config, users: UsersConfig) -> ApiConfig {
         extensive_metrics: config.extensive_metrics,
         slow_request: config.slow_request,
         users,
+    }
+}
+
+pub(super) fn browser_access(config: &Config) -> BrowserAccess {
+    BrowserAccess {
+        origins: AllowList::new(&config.cors_origins),
+        hosts: AllowList::new(&config.host_whitelist),
     }
 }
 

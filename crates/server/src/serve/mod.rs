@@ -107,7 +107,7 @@ fn run_once<O: Owner>(owner: &mut O, run: &mut Run) -> Result<(), Failure> {
 
     let slots = owner.slots()?;
     // Opens the sockets before the log. A second server that is started by mistake then changes nothing.
-    let (peer_ports, client_ports) = ports::open(config, slots)?;
+    let (peer_ports, client_ports) = ports::open(config, slots, metrics, runtime.handle())?;
     metrics.report_certificates("client", client_ports.clients.tls.as_ref());
     let lent = ListenerGuard::new(peer_ports.iter().map(|(listener, _)| listener))
         .map_err(|error| Failure::new(Kind::Io, error).context("cannot listen for peers"))?;

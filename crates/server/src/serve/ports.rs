@@ -2,13 +2,15 @@
 
 use std::net::TcpListener;
 
-use oarlock_etcd_api::ClientPorts;
+use oarlock_etcd_api::{ClientPorts, Metrics, MonitorPorts};
 use oarlock_etcd_config::{Certificates, Config};
 use oarlock_grpc::{ConnectionSlots, ListenSocket, Listeners};
 use oarlock_transport::Accepts;
+use tokio::runtime::Handle;
 
+use super::api_config::browser_access;
 use super::listen::{Begin, listen};
-use crate::exit::Failure;
+use crate::exit::{Failure, Kind};
 
 /// The number of connections that `--listen-metrics-urls` can always have, however many clients there are.
 const MONITOR_CONNECTIONS: usize = 64;
@@ -16,13 +18,16 @@ const MONITOR_CONNECTIONS: usize = 64;
 /// The open ports for the other members.
 pub(super) type PeerPorts = Vec<(TcpListener, Accepts)>;
 
-/// Binds the ports of all URLs, and puts the ports that the system has chosen into `config`.
+/// Binds the ports of all URLs, and puts the ports that the system has chosen into `config`. Probes are answered
+/// from now on, unless the member may repair itself.
 ///
 /// # Errors
 /// A certificate cannot be used, or a port not be opened.
 pub(super) fn open(
     config: &mut Config,
     slots: ConnectionSlots,
+    metrics: &Metrics,
+    workers: &Handle,
 ) -> Result<(PeerPorts, ClientPorts), Failure> {
     let (peers, peer_urls) = listen("--listen-peer-urls", &config.listen_peer, Begin::Now)?;
     let tls = config.client_certificates.as_ref().map(Certificates::load).transpose()?;
@@ -40,10 +45,20 @@ pub(super) fn open(
         ListenSocket::Tcp(listener) => Some((listener, port.accepts)),
         ListenSocket::Unix(_) => None, // refused with the flags
     });
+
     let wanted = if monitors.is_empty() { 0 } else { MONITOR_CONNECTIONS };
     let monitor_slots = ConnectionSlots::new(slots.set_aside(wanted) as u64);
+    let monitors = Listeners { ports: monitors, tls: tls.clone(), slots: monitor_slots };
+    let access = browser_access(config);
+    let mut monitors = MonitorPorts::new(monitors, config.max_streams, &access, metrics, workers);
+    if begin == Begin::Now {
+        monitors
+            .serve()
+            .map_err(|error| Failure::new(Kind::Io, error).context("cannot listen for probes"))?;
+    }
+
     let clients = ClientPorts {
-        monitors: Listeners { ports: monitors, tls: tls.clone(), slots: monitor_slots },
+        monitors,
         http: Listeners { ports: http, tls: tls.clone(), slots: slots.clone() },
         clients: Listeners { ports: clients, tls, slots },
         max_streams: config.max_streams,

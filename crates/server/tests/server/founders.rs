@@ -1,10 +1,17 @@
 //! One list of members gives one history (M24, M25).
 
-use std::{fs, os::unix::net::UnixDatagram, time::Duration};
+use std::{
+    fs,
+    io::{Read, Write},
+    net::TcpStream,
+    os::unix::net::UnixDatagram,
+    time::Duration,
+};
 
 use oarlock_server::MemberConfig;
 use oarlock_tests::{
-    Cluster, Member, Outcome, Process, Scratch, eventually, scenario, server_binary,
+    Cluster, Member, Outcome, Process, Scratch, eventually, free_port, http_get, scenario,
+    server_binary,
 };
 
 use crate::sysexits::EX_CONFIG;
@@ -88,6 +95,44 @@ fn an_installer_can_start_one_founder_after_the_other() {
             assert_eq!(&message, b"READY=1\n");
         }
         cluster.members[2].start()
+    });
+}
+
+#[test]
+fn a_founder_that_waits_is_alive_and_not_ready() {
+    scenario("probes of a founder", |scratch| {
+        let mut cluster = three(scratch, &[])?;
+        let port = free_port()?;
+        cluster.members[0]
+            .flags
+            .extra
+            .push(format!("--listen-metrics-urls=http://127.0.0.1:{port}"));
+        cluster.members[0].spawn()?.wait_for_log(FLAG, BOUND)?;
+
+        for (path, status) in [
+            ("/livez", 200),
+            ("/livez/serializable_read?verbose", 200),
+            ("/health?exclude=NOSPACE&serializable=true", 200),
+            ("/metrics", 200),
+            ("/readyz", 503),
+            ("/readyz?exclude=linearizable_read", 503),
+            ("/health?serializable=false", 503),
+        ] {
+            let answer = http_get(port, path).ok().map(|answer| answer.status);
+            assert_eq!(answer, Some(status), "M24: {path}");
+        }
+
+        // A connection from the wait is served by the node.
+        let mut probe = TcpStream::connect(("127.0.0.1", port))?;
+        probe.set_read_timeout(Some(BOUND))?;
+        cluster.members[1].spawn()?;
+        cluster.members[2].start()?;
+        cluster.members[0].wait_healthy(BOUND)?;
+        probe.write_all(b"GET /health HTTP/1.0\r\n\r\n")?;
+        let mut answer = String::new();
+        probe.read_to_string(&mut answer)?;
+        assert!(answer.contains(r#""health":"true""#), "{answer}");
+        Ok(())
     });
 }
 
