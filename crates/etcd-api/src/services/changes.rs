@@ -38,6 +38,8 @@ impl<B: Backend> Changes<B> {
                 return Ok(Some(event));
             }
 
+            // The changes may all be there, and tonic sends nothing while an observer stays ready (S14).
+            tokio::task::yield_now().await;
             let response = self.watch.next().await?;
             if response.canceled && response.compact_revision == 0 {
                 let refused = Error::Refused(response.cancel_reason);

@@ -23,7 +23,7 @@ use oarlock_kv::{
     pb::{WatchRequest, WatchResponse, watch_request::RequestUnion},
     watch::{Next, Settings},
 };
-use tokio::sync::Notify;
+use tokio::{sync::Notify, task::coop::consume_budget};
 use tonic::Status;
 
 use super::{
@@ -45,6 +45,8 @@ pub(super) const PATH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Responses of up to this many bytes are made before their memory is reserved, and share a frame of about this size.
 const SMALL_RESPONSE_BYTES: usize = 16 << 10;
+/// How long further responses are collected for a frame. A small one may take a long search of the history (S14).
+const FRAME_TIME: Duration = Duration::from_millis(1);
 
 static TOO_MANY_WATCHES: LimitWarning = LimitWarning::new();
 
@@ -153,6 +155,7 @@ impl<B: Backend> Session<B> {
                     if let Some((request, _memory)) = request? {
                         self.receive(request).await?;
                     }
+                    consume_budget().await; // some requests get no response (S14)
                     continue;
                 }
                 () = ready(()) => {}
@@ -295,10 +298,11 @@ impl<B: Backend> Session<B> {
         let is_small = self.memory.get().is_none();
         let most = if is_small { self.unreserved() } else { 0 };
 
+        let began = Instant::now();
         let mut encoded = EncodedResponses::default();
         loop {
             encoded.push_watch(response)?;
-            if encoded.bytes() >= most {
+            if encoded.bytes() >= most || began.elapsed() >= FRAME_TIME {
                 break;
             }
             let Next::Response(next) = self.next_allowed(SMALL_RESPONSE_BYTES) else { break };

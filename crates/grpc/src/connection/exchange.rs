@@ -19,7 +19,7 @@ use bytes::Bytes;
 use h2::{Reason, SendStream, server::SendResponse};
 use hyper::body::Frame;
 
-use super::load::OpenStream;
+use super::{load::OpenStream, turn::poll_in_turn};
 
 /// How long the head of an answer waits for the first message.
 const HEAD_DELAY: Duration = Duration::from_millis(100);
@@ -148,7 +148,7 @@ fn next(
     if let Poll::Ready(reason) = stream.poll_reset(cx)? {
         return Poll::Ready(Err(reason.into_error()));
     }
-    body.poll_frame(cx).map(Ok)
+    poll_in_turn(cx, |cx| body.poll_frame(cx)).map(Ok)
 }
 
 /// Waits until the client has read enough of the data before. Call it only with data at hand: it takes a byte of the

@@ -10,6 +10,7 @@ mod load;
 mod request_body;
 mod responder;
 mod service;
+mod turn;
 
 use std::{
     error::Error,

@@ -19,6 +19,7 @@ use hyper::body::{Frame, SizeHint};
 use tokio::{runtime::Handle, sync::watch};
 use tonic::codegen::Service as _;
 
+use super::turn::poll_in_turn;
 use crate::{
     budget::{ReservedChunk, ResponseMemory},
     framing::is_grpc,
@@ -193,7 +194,7 @@ impl HttpBody for Chunks {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Chunk>, axum::Error>>> {
-        let next = Pin::new(&mut self.inner).poll_frame(cx);
+        let next = poll_in_turn(cx, |cx| Pin::new(&mut self.inner).poll_frame(cx));
         next.map_ok(|frame| frame.map_data(|bytes| Chunk { bytes, peer: self.peer.clone() }))
     }
 

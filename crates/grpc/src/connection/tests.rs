@@ -1,14 +1,22 @@
 //! Tests with different kinds of clients, over sockets.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{
+    sync::atomic::{AtomicUsize, Ordering},
+    task::{Context, Poll},
+};
 
 use axum::{
-    Extension, Router, body::Bytes, http::request::Parts, response::Response, routing::get,
+    Extension, Router,
+    body::{Bytes, HttpBody},
+    http::request::Parts,
+    response::Response,
+    routing::get,
 };
 use h2::{
     RecvStream,
     client::{ResponseFuture, SendRequest},
 };
+use hyper::body::Frame;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -57,6 +65,39 @@ async fn late() -> Vec<u8> {
     vec![b'a'; 16 * LARGE]
 }
 
+/// An answer that is always ready, and works for each frame. It ends early if it keeps another task waiting.
+#[derive(Default)]
+struct Busy {
+    frames: usize,
+    /// A task, and the number of frames at its start.
+    other: Option<(tokio::task::JoinHandle<()>, usize)>,
+}
+
+impl Busy {
+    const FRAMES: usize = 20;
+}
+
+impl HttpBody for Busy {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        self.other.take_if(|(task, _)| task.is_finished());
+        let frames = self.frames;
+        let (_, since) = self.other.get_or_insert_with(|| (tokio::spawn(async {}), frames));
+        if frames == Self::FRAMES || frames > *since + 2 {
+            return Poll::Ready(None);
+        }
+
+        std::thread::sleep(Duration::from_millis(2));
+        self.frames += 1;
+        Poll::Ready(Some(Ok(Frame::data("#".into()))))
+    }
+}
+
 pub(crate) enum NoCalls {}
 
 impl CallSink for NoCalls {
@@ -91,6 +132,7 @@ fn served_with(
         .route("/echo", get(async |body: Bytes| body))
         .route("/unread", get(async |_unread: Body| std::future::pending::<()>().await))
         .route("/late", get(late))
+        .route("/busy", get(async || Body::new(Busy::default())))
         .route("/large", get(large));
 
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -143,6 +185,20 @@ async fn read(body: &mut RecvStream) -> usize {
 
 async fn bounded<T>(what: &str, done: impl Future<Output = T>) -> T {
     tokio::time::timeout(BOUND, done).await.unwrap_or_else(|_| panic!("in vain: {what}"))
+}
+
+#[tokio::test]
+async fn an_answer_that_stays_ready_lets_other_tasks_run() {
+    let address = served(BudgetLimits::default()).await;
+    let answer = ask(&connect(address).await, "/busy").await.await.expect("answered");
+    assert_eq!(read(&mut answer.into_body()).await, Busy::FRAMES, "S14: HTTP/2");
+
+    let mut socket = TcpStream::connect(address).await.expect("listens");
+    let request = b"GET /busy HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
+    socket.write_all(request).await.expect("sent");
+    let mut answer = String::new();
+    socket.read_to_string(&mut answer).await.expect("answered");
+    assert_eq!(answer.matches('#').count(), Busy::FRAMES, "S14: HTTP/1");
 }
 
 #[tokio::test]
