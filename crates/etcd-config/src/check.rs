@@ -12,16 +12,19 @@ use crate::{
     config::{Config, DEFAULT_CLUSTER, ListenUrl},
     data_dir,
     error::ConfigError,
-    wal_dir,
+    overruled, wal_dir,
 };
 
 impl Parsed {
     /// Checks the flags of the server.
     ///
     /// # Errors
-    /// Those of [`Config::new`], with the [sources](Self::sources) of the flags that they name.
+    /// Those of [`Config::new`], with the [sources](Self::sources) of the flags that they name. Also if the member
+    /// would begin empty, while a setting without effect names a directory with data.
     pub fn config(&self) -> Result<Config, ConfigError> {
-        Config::new(&self.cli.serve).map_err(|error| self.with_sources(error))
+        let config = Config::new(&self.cli.serve).map_err(|error| self.with_sources(error))?;
+        overruled::check(&config, &self.cli.serve)?;
+        Ok(config)
     }
 
     /// Checks the certificates of `config`, and for a member without data its place in the initial cluster. Returns a

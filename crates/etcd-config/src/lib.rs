@@ -41,6 +41,8 @@ pub use logs::{Logger, print_stderr};
 
 pub mod memory_limit;
 
+mod overruled;
+
 pub mod ownership;
 
 mod shell;

@@ -119,7 +119,7 @@ pub fn has_lost_one_disk(data_dir: &Path, wal_dir: &Path) -> bool {
 }
 
 /// Whether `dir` has a log of etcd, or one of ours: directly, or below it as after an import.
-fn holds_any_log(dir: &Path) -> Result<bool, ConfigError> {
+pub(crate) fn holds_any_log(dir: &Path) -> Result<bool, ConfigError> {
     Ok(has_log(dir)? || has_log(&dir.join(NESTED))? || etcd_data::found_in(dir).is_some())
 }
 
@@ -271,7 +271,7 @@ pub fn has_log(dir: &Path) -> Result<bool, ConfigError> {
     Options::new().exists(dir).map_err(|error| failed(dir, &error))
 }
 
-fn is_same(one: &Path, other: &Path) -> bool {
+pub(crate) fn is_same(one: &Path, other: &Path) -> bool {
     one.canonicalize().is_ok_and(|one| other.canonicalize().is_ok_and(|other| one == other))
 }
 

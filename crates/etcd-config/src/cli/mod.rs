@@ -386,6 +386,9 @@ pub struct ServeFlags {
     /// Where client certificates are demanded, whether or not that has an effect.
     #[arg(skip)]
     pub(crate) demand: Option<String>,
+    /// The settings that say where a member's data is, whether or not they have an effect.
+    #[arg(skip)]
+    pub(crate) places: Vec<settings::Setting>,
 }
 
 impl ServeFlags {

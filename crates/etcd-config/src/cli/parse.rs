@@ -1,6 +1,6 @@
 //! Merges the command line, the environment and the configuration file into one list of flags, and parses that.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, path::Path};
 
 use clap::{
     ArgMatches, Command, CommandFactory, FromArgMatches,
@@ -12,7 +12,7 @@ use super::{
     CHECK_CONFIG, Cli, ExportFlags, RestoreFlags, SnapshotTool, Tool,
     demand::is_demand,
     etcd_flags, file, gates, go,
-    settings::{Setting, Source, has_name, own_flag},
+    settings::{Place, Setting, Source, has_name, own_flag},
 };
 use crate::error::{ConfigError, invalid};
 
@@ -150,11 +150,13 @@ pub fn parse(
 
     let mut warnings = Vec::new();
     let mut demand = None;
+    let mut places = Vec::new();
     match alone.subcommand_name() {
         None => {
             settings.extend(variables(&command, env, &mut warnings));
+            places.extend(settings.iter().filter(|it| Place::of(&it.name).is_some()).cloned());
             demand = find_demand(&settings);
-            settings = with_file(&command, settings, &mut warnings, &mut demand)?;
+            settings = with_file(&command, settings, &mut warnings, &mut demand, &mut places)?;
             settings.retain(|it| !(it.value.is_empty() && SKIPPED_IF_EMPTY.contains(&&*it.name)));
             check_shadowed(&command, &settings)?;
             // The last of several counts.
@@ -183,6 +185,7 @@ pub fn parse(
         .map(|id| id.replace('_', "-"))
         .collect();
     cli.serve.demand = demand;
+    cli.serve.places = places;
     warnings.extend(cli.serve.log.warnings());
     if is_check {
         cli.tool = Some(Tool::CheckConfig);
@@ -292,13 +295,15 @@ fn variables(
                  systemd do not"
             ));
         }
-        if is_own || etcd_flags::is_boolean(&name).is_some() {
-            settings.push(Setting { name, value, source: Source::Variable(variable) });
-        } else {
+        if !is_own && etcd_flags::is_boolean(&name).is_none() {
             warnings.push(format!(
                 "the environment variable {variable} looks like a flag and stands for none; it has no effect"
             ));
+            if Place::of(&name).is_none() {
+                continue;
+            }
         }
+        settings.push(Setting { name, value, source: Source::Variable(variable) });
     }
     settings
 }
@@ -311,23 +316,30 @@ fn find_demand(settings: &[Setting]) -> Option<String> {
 }
 
 /// If `given` names a configuration file, the file's settings replace the others, as in etcd. A `demand` for client
-/// certificates stays.
+/// certificates stays. The `places` of all named files are added.
 fn with_file(
     command: &Command,
     given: Vec<Setting>,
     warnings: &mut Vec<String>,
     demand: &mut Option<String>,
+    places: &mut Vec<Setting>,
 ) -> Result<Vec<Setting>, CliError> {
     let (files, others): (Vec<_>, Vec<_>) =
         given.into_iter().partition(|setting| setting.name == "config-file");
-    let named = files.into_iter().filter(|file| !file.value.is_empty());
-    let Some(file) = named.max_by_key(|file| file.source == Source::CommandLine) else {
-        return Ok(others);
-    };
+    let mut named: Vec<_> = files.into_iter().filter(|file| !file.value.is_empty()).collect();
+    named.sort_by_key(|file| file.source == Source::CommandLine);
+    let Some(file) = named.pop() else { return Ok(others) };
+
+    // A file that does not count may be missing or wrong. A pipe could block.
+    let overruled = named.iter().map(|file| Path::new(&file.value)).filter(|path| path.is_file());
+    for content in overruled.flat_map(|path| file::read(command, path)) {
+        places.extend(content.places);
+    }
 
     let content = file::read(command, file.value.as_ref())
         .map_err(|error| usage(format_args!("{}: {error}", file.spelled())))?;
     warnings.extend(content.warnings);
+    places.extend(content.places);
     *demand = content.demand.or(demand.take());
 
     let (kept, ignored): (Vec<_>, Vec<_>) =
@@ -375,7 +387,6 @@ fn on_command_line(matches: &ArgMatches, id: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use std::assert_matches;
-    use std::path::Path;
 
     use super::*;
     use crate::WalTool;

@@ -21,6 +21,26 @@ pub(crate) enum Source {
     File { path: PathBuf, line: usize },
 }
 
+/// How a setting says where a member's data is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    /// It names the data directory, or that of the log.
+    Directory,
+    /// It names the member, and so its default directory.
+    Name,
+}
+
+impl Place {
+    /// The kind of the flag or key `name`, however its words are joined.
+    pub(crate) fn of(name: &str) -> Option<Self> {
+        match name.replace(['-', '_'], "").as_str() {
+            "datadir" | "waldir" => Some(Self::Directory),
+            "name" => Some(Self::Name),
+            _ => None,
+        }
+    }
+}
+
 impl Setting {
     /// How a message names the setting. The value is left out, since it may be a secret.
     pub(crate) fn spelled(&self) -> String {

@@ -16,7 +16,7 @@ use clap::{Arg, Command};
 use super::{
     demand::is_demand,
     etcd_flags, go,
-    settings::{Setting, Source, has_name, own_flag},
+    settings::{Place, Setting, Source, has_name, own_flag},
 };
 
 mod pasted;
@@ -80,6 +80,8 @@ pub(super) struct Content {
     pub(super) warnings: Vec<String>,
     /// The first key that demands client certificates, also one that has no effect where it stands.
     pub(super) demand: Option<String>,
+    /// The keys that say where a member's data is, also those that are repeated or misplaced.
+    pub(super) places: Vec<Setting>,
 }
 
 /// Reads the file at `path`.
@@ -107,7 +109,24 @@ pub(super) fn read(command: &Command, path: &Path) -> Result<Content, impl Error
     }
     let demand = find_demand(&entries)
         .map(|Entry { key, line, .. }| format!("{key} ({}, line {line})", path.display()));
-    Ok(Content { settings: file.settings, warnings: file.warnings, demand })
+    let places = find_places(&entries, path);
+    Ok(Content { settings: file.settings, warnings: file.warnings, demand, places })
+}
+
+/// The keys at any depth that are a [`Place`].
+fn find_places(entries: &[Entry], path: &Path) -> Vec<Setting> {
+    let mut places = Vec::new();
+    for entry in entries {
+        if let Node::Map(inner) = &entry.value {
+            places.extend(find_places(inner, path));
+        } else if Place::of(&entry.key).is_some()
+            && let Ok(value) = text(entry)
+        {
+            let source = Source::File { path: path.into(), line: entry.line };
+            places.push(Setting { name: entry.key.clone(), value, source });
+        }
+    }
+    places
 }
 
 /// The first demand for client certificates at any depth, but for the section of the peers, however that is spelled.
