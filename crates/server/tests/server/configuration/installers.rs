@@ -98,9 +98,24 @@ const KOPS: Settings = Settings {
     ..NONE
 };
 
+/// kubeasz's `roles/etcd/templates/etcd.service.j2`. Its default for the directory of the log is empty.
+const KUBEASZ: Settings = Settings {
+    flags: "--name=etcd-127.0.0.1 --data-dir=data --wal-dir= --snapshot-count=50000 --max-request-bytes=10485760
+        --auto-compaction-mode=periodic --auto-compaction-retention=1 --quota-backend-bytes=8589934592
+        --listen-client-urls=https://CLIENT,http://HTTP --advertise-client-urls=https://CLIENT
+        --listen-peer-urls=https://PEER --initial-advertise-peer-urls=https://PEER --initial-cluster-state=new
+        --initial-cluster=etcd-127.0.0.1=https://PEER --initial-cluster-token=etcd-cluster-0
+        --cert-file=peer.pem --key-file=peer.key --trusted-ca-file=ca.pem
+        --peer-cert-file=peer.pem --peer-key-file=peer.key --peer-trusted-ca-file=ca.pem",
+    ..NONE
+};
+
 /// Kubespray's `roles/etcd/templates/etcd.env.j2`. Ansible writes some booleans with a capital.
 const KUBESPRAY: Settings = Settings {
     variables: "ETCD_NAME=etcd1 ETCD_DATA_DIR=data ETCD_METRICS=basic ETCD_PROXY=off ETCD_SNAPSHOT_COUNT=10000
+        ETCD_QUOTA_BACKEND_BYTES=2147483648 ETCD_MAX_REQUEST_BYTES=1572864 ETCD_LOG_LEVEL=info ETCD_MAX_WALS=5
+        ETCD_MAX_SNAPSHOTS=5 ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=True
+        ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL=5s
         ETCD_ELECTION_TIMEOUT=5000 ETCD_HEARTBEAT_INTERVAL=250 ETCD_AUTO_COMPACTION_RETENTION=8
         ETCD_LISTEN_CLIENT_URLS=https://CLIENT,https://HTTP ETCD_ADVERTISE_CLIENT_URLS=https://CLIENT
         ETCD_LISTEN_PEER_URLS=https://PEER ETCD_INITIAL_ADVERTISE_PEER_URLS=https://PEER
@@ -111,7 +126,8 @@ const KUBESPRAY: Settings = Settings {
     ..NONE
 };
 
-/// The chart's variables, and those of `etcd-env.sh` in Bitnami's image: many are empty, or no flags.
+/// The chart's variables, and those of `etcd-env.sh` in Bitnami's image: many are empty, or no flags. The last
+/// one is what the manual adds.
 const BITNAMI: Settings = Settings {
     variables: "ETCD_NAME=etcd-0 ETCD_DATA_DIR=data ETCD_LOG_LEVEL=info ETCD_AUTH_TOKEN=simple ETCDCTL_API=3
         ETCD_LISTEN_CLIENT_URLS=http://CLIENT ETCD_ADVERTISE_CLIENT_URLS=http://CLIENT,http://etcd.test:2379
@@ -119,7 +135,8 @@ const BITNAMI: Settings = Settings {
         ETCD_INITIAL_CLUSTER= ETCD_INITIAL_CLUSTER_STATE= ETCD_INITIAL_CLUSTER_TOKEN= ETCD_CERT_FILE= ETCD_KEY_FILE=
         ETCD_TRUSTED_CA_FILE= ETCD_AUTO_TLS=false ETCD_PEER_AUTO_TLS=false ETCD_CLIENT_CERT_AUTH=false
         ETCD_ON_K8S=yes ETCD_START_FROM_SNAPSHOT=no ETCD_DISASTER_RECOVERY=no ETCD_ROOT_PASSWORD=sesame
-        ETCD_CONF_FILE=etcd.yml ETCD_SNAPSHOT_HISTORY_LIMIT=1 ETCD_DAEMON_USER=etcd",
+        ETCD_CONF_FILE=etcd.yml ETCD_SNAPSHOT_HISTORY_LIMIT=1 ETCD_DAEMON_USER=etcd
+        ETCD_BOOTSTRAP_WITH_MAJORITY=true",
     ..NONE
 };
 
@@ -195,6 +212,7 @@ fn the_settings_of_each_installer_start_a_member_that_serves() {
         ("RKE2", RKE2),
         ("Talos", TALOS),
         ("kOps", KOPS),
+        ("kubeasz", KUBEASZ),
         ("Kubespray", KUBESPRAY),
         ("Bitnami", BITNAMI),
         ("Bitnami with a file", BITNAMI_WITH_FILE),
