@@ -28,6 +28,8 @@ pub(super) struct ServerProgram<'a> {
     metrics: Metrics,
     vfs: Arc<dyn Vfs>,
     import: Option<tools::Import>,
+    /// Whether this start has imported a directory, and so has bumped the revision.
+    has_imported: bool,
     /// Keeps restores out (S8). `None` while the data directory does not exist.
     lock: Option<DirLock>,
     /// Reads the snapshot while the log is verified.
@@ -40,7 +42,16 @@ impl<'a> ServerProgram<'a> {
     pub(super) fn new(config: &'a Config, metrics: Metrics) -> Result<Self, Failure> {
         let vfs = PacedVfs::spawn()
             .map_err(|error| Failure::new(Kind::Io, error).context("cannot start a thread"))?;
-        Ok(Self { config, metrics, vfs: Arc::new(vfs), import: None, lock: None, preload: None })
+        let vfs = Arc::new(vfs);
+        Ok(Self {
+            config,
+            metrics,
+            vfs,
+            import: None,
+            has_imported: false,
+            lock: None,
+            preload: None,
+        })
     }
 
     /// Refuses a log that was opened without the lock, because its directory has appeared only just before. A restore
@@ -144,7 +155,10 @@ impl Program for ServerProgram<'_> {
         log: &mut WalStore,
         options: Standalone,
     ) -> Result<Option<Recovered>, ReplayError> {
-        let Some(force) = self.config.force_new else { return Ok(None) };
+        // Runbooks start a restored directory with the flag. A second bump would bring revisions too close to 2^31.
+        let Some(force) = self.config.force_new.filter(|_| !self.has_imported) else {
+            return Ok(None);
+        };
         self.preload = None; // the rescue may replace that snapshot
         rescue_with_bump(log, options, force)
     }
@@ -152,6 +166,7 @@ impl Program for ServerProgram<'_> {
     fn import(&mut self, log: &mut WalStore) -> Result<(), Failure> {
         if let Some(import) = self.import.take() {
             import.write(self.config, log)?;
+            self.has_imported = true;
             self.preload = Preload::begin(&self.config.member_dir().join("snap"));
         }
         Ok(())

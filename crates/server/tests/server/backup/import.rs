@@ -118,6 +118,7 @@ fn an_import_bumps_once_and_a_watch_begins_there_if_the_levels_allow() {
     for (flag, bumped, is_served) in [
         ("--snapshot-count=5", 1_000_001_004, true),
         ("--bump-revision=7", 1011, true),
+        ("--force-new-cluster", 1_000_001_004, true),
         ("--max-levels=1.1", 1_000_001_004, false),
     ] {
         scenario("import bumps", |scratch| {
