@@ -28,6 +28,7 @@ pub use config::{
 };
 
 mod data_dir;
+pub use data_dir::create_data_dir;
 
 pub mod data_files;
 

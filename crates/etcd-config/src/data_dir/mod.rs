@@ -14,6 +14,9 @@ use oarlock_wal::Options;
 
 use crate::error::{ConfigError, ErrorKind};
 
+mod create;
+pub use create::create_data_dir;
+
 mod restore_log;
 
 /// The name of our directory among etcd's files: in `member`, and in a `--wal-dir`.

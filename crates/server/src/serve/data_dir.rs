@@ -1,16 +1,14 @@
 //! The server's part in the steps of a start: `--data-dir`, `--wal-dir`, discovery, and the import of etcd's data.
 
 use std::{
-    fs::DirBuilder,
     io::ErrorKind,
-    os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use oarlock_admission::setup::{Disk, MemberList, Program};
 use oarlock_etcd_api::{Metrics, Preload};
-use oarlock_etcd_config::{Config, etcd_data, wal_dir};
+use oarlock_etcd_config::{Config, create_data_dir, etcd_data, wal_dir};
 use oarlock_raftnode::bootstrap::{Recovered, ReplayError, Standalone};
 use oarlock_raftnode::storage::WalStore;
 use oarlock_wal::{Vfs, vfs::PacedVfs};
@@ -121,7 +119,8 @@ impl Program for ServerProgram<'_> {
     }
 
     fn before_create(&mut self) -> Result<(), Failure> {
-        make_data_dir(&self.config.data_dir)?;
+        let dir = &self.config.data_dir;
+        create_data_dir(dir).map_err(|error| unusable_data_dir(dir, &error))?;
         // While the member has waited, the directory may have been created or replaced.
         self.lock = DirLock::for_start(&self.config.data_dir)?;
         if self.lock.is_none() || self.disk().log.exists().unwrap_or(false) {
@@ -214,24 +213,6 @@ fn check_place(flag: &str, dir: &Path) -> Result<(), Failure> {
     };
     let error = format!("{flag} {}{below} is not a directory", dir.display());
     Err(Failure::new(kind, error).at(obstacle, None).help(help))
-}
-
-/// Creates the data directory with access for its owner only, as etcd does. Logs a warning if an existing one is open
-/// to others.
-fn make_data_dir(dir: &Path) -> Result<(), Failure> {
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    created.map_err(|error| unusable_data_dir(dir, &error))?;
-
-    let metadata = std::fs::metadata(dir).map_err(|error| unusable_data_dir(dir, &error))?;
-    let mode = metadata.permissions().mode();
-    if mode & 0o077 != 0 {
-        let mode = mode & 0o777;
-        log::warn!(
-            target: "oarlock_server::start",
-            "others can enter {} (mode {mode:o}); 700 is recommended", dir.display()
-        );
-    }
-    Ok(())
 }
 
 fn unusable_data_dir(dir: &Path, error: &std::io::Error) -> Failure {
