@@ -217,8 +217,8 @@ pub trait StateMachine: Send + 'static {
     /// come late. Reading also fails once the node stops: return that error, and the next start restores again.
     ///
     /// After a failed read, `Ok` counts as that error, unless its kind is `Interrupted`, `WouldBlock` or `TimedOut`.
-    /// It also counts as an error if bytes are left unread. Readers of tar archives and of gzip stop before the end, but
-    /// only for some sizes, so a test may miss that. After such a reader, call `io::copy(content, &mut io::sink())?`.
+    /// It also counts as an error if bytes are left unread. Readers of tar and of gzip stop before the end, but only
+    /// for some sizes, so a test may miss that. After such a reader, call `io::copy(content, &mut io::sink())?`.
     ///
     /// Replace the state even if it has the index of `at` already, because a start repeats a restore that may be
     /// incomplete.

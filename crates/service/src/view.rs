@@ -193,9 +193,9 @@ impl SnapshotView for View {
                  level: upgrade and start all members, and lift any limit of the levels"
             ),
             _ => format!(
-                "the state is unfit for serde: {fault}. No snapshot or backup succeeds, and no member can join, until a \
-                 command has replaced the value. If no command can, start a new version whose migration replaces it, \
-                 or whose type reads all that it writes"
+                "the state is unfit for serde: {fault}. No snapshot or backup succeeds, and no member can join, until \
+                 a command has replaced the value. If no command can, start a new version whose migration replaces \
+                 it, or whose type reads all that it writes"
             ),
         })
     }

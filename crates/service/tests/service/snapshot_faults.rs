@@ -74,7 +74,7 @@ impl<const V: u32> Service for State<V> {
             Some(Fault::MayChange) => unfit.may_change = ('a'..='z').collect(),
             Some(Fault::LosesPart) => unfit.loses_part.push(1),
             Some(Fault::DoesNotDecode) => {
-                unfit.does_not_decode = Some(Required { list: Vec::new() })
+                unfit.does_not_decode = Some(Required { list: Vec::new() });
             }
             Some(Fault::DoesNotEncode) => {
                 unfit.does_not_encode = Some(SystemTime::UNIX_EPOCH - Duration::from_secs(1));

@@ -145,7 +145,7 @@ impl ServiceWatch {
         self.state.upgrade()
     }
 
-    /// Whether this member's state decides if it leads, and no majority agrees. It does not once a majority has named it.
+    /// Whether this member's state decides if it leads, and no majority agrees: only until a majority names it.
     pub(crate) fn may_decide(&self) -> bool {
         self.state().is_some_and(|state| !state.differs())
     }

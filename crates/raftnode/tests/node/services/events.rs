@@ -10,7 +10,7 @@ use oarlock_raftnode::transport::{Handler, MemNetwork};
 use oarlock_raftnode::{NodeBuilder, NodeHandle, wire};
 
 use crate::services::waits::block_on;
-use crate::support::{Journal, TestCluster, WAIT_TIMEOUT, config, founders, wait_for};
+use crate::support::{Journal, TestCluster, WAIT_TIMEOUT, config, founders};
 
 #[track_caller]
 fn skip_to(events: &mut Subscription, wanted: &NodeEvent) {

@@ -140,7 +140,8 @@ table! {
         |it, by| *it = it.iter().chain(&by).map(|(price, count)| (-*price, count + 1)).collect();
     big_decimal: BigDecimal = parsed(&["5", "0.500", "-10.500", "1e30", "-1e30", "1e-30", "-1e-30"]),
         |it, by| if by == 5 && *it == 5 { *it *= 2 } else { *it += &by };
-    big_decimal_emptied: BigDecimal = parsed(&["5", "-5.00"]), |it, by| *it = if *it > by { &*it + by } else { by + &*it * 0 };
+    big_decimal_emptied: BigDecimal = parsed(&["5", "-5.00"]),
+        |it, by| *it = if *it > by { &*it + by } else { by + &*it * 0 };
     big_integer: num_bigint::BigInt = parsed(&["0", "-4294967296", "340282366920938463463374607431768211456"]),
         |it, by| *it = (&*it - by) >> 3;
     ordered_floats: OrderedFloat<f64> = [-0.0, f64::MIN_POSITIVE / 2.0, f64::INFINITY, -f64::NAN].map(OrderedFloat),
@@ -148,7 +149,8 @@ table! {
 
     uuids: uuid::Uuid = [0, u128::MAX, 0x1e10 << 112].map(uuid::Uuid::from_u128),
         |it, by| *it = uuid::Uuid::from_u128(it.as_u128().rotate_left(4) ^ by.as_u128());
-    ulids: ulid::Ulid = [0, 10, u128::MAX].map(ulid::Ulid::from), |it, by| *it = ulid::Ulid::from(u128::from(*it) / 2 + u128::from(by) / 2);
+    ulids: ulid::Ulid = [0, 10, u128::MAX].map(ulid::Ulid::from),
+        |it, by| *it = ulid::Ulid::from(u128::from(*it) / 2 + u128::from(by) / 2);
     urls: url::Url = parsed(&["HTTP://Bücher.example:80/a/../%7e b?q=ä#", "https://u:p@[::1]:8443//", "file:///C|/x"]),
         |it, by| { *it = it.join(by.path()).unwrap_or(by); it.query_pairs_mut().append_pair("a b", "&"); };
     addresses: SocketAddr = parsed(&["0.0.0.0:0", "[::ffff:1.2.3.4]:65535", "[fe80::1%7]:80"]),
@@ -166,7 +168,8 @@ table! {
     byte_buffers: serde_bytes::ByteBuf = [vec![], vec![0xc1; 300]].map(Into::into), |it, by| it.extend(by);
     small_vectors: smallvec::SmallVec<i8, 2> = [&[][..], &[-128, 127, 0]].map(Into::into),
         |it, by| { it.extend(by); it.truncate(4); it.reverse(); it.pop(); };
-    array_strings: arrayvec::ArrayString<16> = parsed(&["", "-0.0", "é\0"]), |it, by| if it.try_push_str(&by).is_err() { it.clear() };
+    array_strings: arrayvec::ArrayString<16> = parsed(&["", "-0.0", "é\0"]),
+        |it, by| if it.try_push_str(&by).is_err() { it.clear() };
     compact_strings: compact_str::CompactString = ["", "007", "1.50"].map(Into::into), |it, by| it.push_str(&by);
     smol_strings: smol_str::SmolStr = ["", "1e1", "\n"].map(Into::into), |it, by| *it = [&**it, &by].concat().into();
 
@@ -177,7 +180,8 @@ table! {
     }), |it, by| it.extend(by);
     heaps: Listed<BinaryHeap<u8>> = [[1, 9, 1], [5, 5, 0]].map(|it| Listed(it.into())),
         |it, by| { it.0.extend(by.0); it.0.pop(); };
-    imbl_maps: imbl::HashMap<u8, imbl::Vector<u8>> = (0..3).map(|n| (0..40).map(|key| (key * n, imbl::vector![n])).collect()),
+    imbl_maps: imbl::HashMap<u8, imbl::Vector<u8>> =
+        (0..3).map(|n| (0..40).map(|key| (key * n, imbl::vector![n])).collect()),
         |it, by| *it = it.clone().symmetric_difference(by);
     rpds_maps: rpds::HashTrieMapSync<u8, u8> = (0..3).map(|n| (0..40).map(|key| (key * n, n)).collect()),
         |it, by| by.iter().for_each(|(key, value)| if !it.remove_mut(key) { it.insert_mut(*key, *value) });
