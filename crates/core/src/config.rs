@@ -249,15 +249,15 @@ impl Config {
         self
     }
 
-    /// Caller-runs: a thread that hands a little work to an idle node runs the node's event loop itself, instead of
-    /// waking the node thread. A single read or proposal in a cluster then wakes fewer threads. Defaults to `false`.
+    /// Caller-runs: your threads too run the node's event loop when they hand a little work to an idle node, instead of
+    /// waking the node thread. A single read or proposal in a cluster then wakes fewer threads. Defaults to `false`,
+    /// with which only the log's writer and the readers of the TCP transport do that.
     ///
-    /// Such threads are the transport's readers, the log's writer, and the callers of
-    /// `propose_many`, `read_index`, `read_lease` and `confirm_leadership`. They
-    /// never wait for the log or a peer, but they may call the logger, the [`Observer`](crate::Observer),
-    /// `Results`, wakers and the methods of the [`Transport`](oarlock_transport::Transport). So
-    /// hold no lock that these callbacks need while you call those methods, or while your transport delivers a
-    /// message: that can deadlock.
+    /// Such threads are those of any other transport, and the callers of `propose_many`, `read_index`, `read_lease` and
+    /// `confirm_leadership`. They never wait for the log or a peer, but they may call the logger, the
+    /// [`Observer`](crate::Observer), `Results`, wakers and the methods of the
+    /// [`Transport`](oarlock_transport::Transport). So hold no lock that these callbacks need while you call those
+    /// methods, or while your transport delivers a message: that can deadlock.
     #[doc(alias = "caller_runs")]
     pub const fn shared_passes(mut self, shared: bool) -> Self {
         self.0.shared_passes = shared;
@@ -266,7 +266,8 @@ impl Config {
 
     /// Delays the new commit index until the next append or heartbeat, for proposals that were made on the leader.
     /// Followers then apply them up to a tick later, and a single write takes a third fewer messages. The commit index
-    /// is still sent at once for forwarded proposals, followers' reads and membership changes. Defaults to `false`.
+    /// is still sent at once for forwarded proposals, followers' reads and membership changes. Defaults to `false`,
+    /// with which only the commit index of a burst of writes is delayed, by at most 5 ms.
     #[doc(alias = "skip_bcast_commit")]
     pub const fn defer_commit_notices(mut self, on: bool) -> Self {
         self.0.defer_commit_notices = on;

@@ -64,6 +64,18 @@ pub trait Handler: Send + Sync + 'static {
             .collect()
     }
 
+    /// As [`receive_many`](Self::receive_many), which the default calls, but on a thread that holds no lock. So the
+    /// handler may do its owner's work there. The readers of the TCP transport call this. A handler that wraps another
+    /// forwards it only if it holds no lock either.
+    fn receive_on_reader(
+        &self,
+        from: u64,
+        lane: Lane,
+        messages: Vec<(Bytes, Vec<Bytes>)>,
+    ) -> Vec<FrameFault> {
+        self.receive_many(from, lane, messages)
+    }
+
     /// Receives a snapshot. Return `Ok` only when it is stored completely and accepted, because the sender reports
     /// that as success, and Raft then replicates only the entries after the snapshot.
     ///

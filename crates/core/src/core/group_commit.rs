@@ -7,7 +7,11 @@
 //! same purpose.
 //!
 //! Callers are not back in time if the followers are distant, or if their calls do not depend on answers. A wait in
-//! vain therefore suspends group commit, and commands are appended as they arrive.
+//! vain therefore suspends the wait for callers.
+//!
+//! Commands that arrive at random still gain from sharing a short sync, because the members' syncs and messages queue
+//! behind each other. So they go on waiting for the leader's sync, and then briefly for its commit. With slow syncs, or
+//! beside other proposals, commands are appended as they arrive.
 
 use std::time::Duration;
 
@@ -32,7 +36,16 @@ const SLOW_SYNC_DIVISOR: u32 = 8;
 /// The limit on any disk: callers do not take longer to come back because the disk is slower.
 const LONGEST_WAIT: Duration = Duration::from_millis(20);
 
-/// The most batches for which a wait in vain suspends group commit. Attempts are then too rare to show in the 99th
+/// Independent commands wait only if the disk can sync in less than this. On a slower one, rare writes lose a tenth.
+const MAX_SHARED_SYNC: Duration = Duration::from_micros(500);
+/// What the shortest sync gains with each batch, so that it is forgotten on a disk that has become slower.
+const SYNC_AGING: Duration = Duration::from_micros(2);
+/// After the leader's sync, they wait this long for the commit, which followers in the same network bring sooner.
+const COMMIT_WAIT: Duration = Duration::from_micros(300);
+/// So many waits for a commit have to fail in a row before that wait is suspended, since single ones fail by chance.
+const MAX_MISSED_COMMITS: u32 = 4;
+
+/// The most batches for which a wait in vain suspends that kind of wait. Attempts are then too rare to show in the 99th
 /// percentile of the latency.
 const MAX_SUSPENSION: usize = 255;
 
@@ -59,14 +72,52 @@ pub(super) struct GroupCommit {
     last_sync: Option<Duration>,
     /// The shorter of the last two syncs, so that a single slow one after the first does not count.
     usual_sync: Duration,
-    /// The length of the last suspension, in batches. Waits that succeed reduce it.
-    suspension: usize,
-    /// The batches that are left of the suspension.
-    suspended_for: usize,
+    /// The shortest recent sync. It tells a slow disk from a fast one whose syncs queue, as they do without sharing.
+    shortest_sync: Option<Duration>,
+    callers: Callers,
+    /// The suspension of the wait for callers, which also suspends the wait for the sync unless they are independent.
+    without_callers: Suspension,
+    /// The suspension of the wait for a commit.
+    without_commits: Suspension,
+    /// How many waits for a commit have failed in a row.
+    missed_commits: u32,
     /// How many commands of a batch seem to have callers that do not come back, such as a job in the background.
     absent: usize,
     /// The waits that are left until `absent` is forgotten.
     absent_for: u32,
+}
+
+/// What the last wait for callers has shown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Callers {
+    #[default]
+    Unknown,
+    /// Enough commands came, which may have been chance. The next sync shows whether more go on arriving.
+    Gathered,
+    /// Their commands arrive whether or not earlier ones are answered.
+    Independent,
+}
+
+/// The batches that do without a kind of wait, after such a wait has failed.
+#[derive(Debug, Default)]
+struct Suspension {
+    /// The length of the last suspension, in batches. Waits that succeed reduce it.
+    length: usize,
+    left: usize,
+}
+
+impl Suspension {
+    fn begin(&mut self) {
+        self.length = MAX_SUSPENSION.min(4 * self.length + 3);
+        self.left = self.length;
+    }
+
+    /// Counts a batch, and returns whether the suspension covers it.
+    const fn count_batch(&mut self) -> bool {
+        let is_covered = self.left > 0;
+        self.left = self.left.saturating_sub(1);
+        is_covered
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -77,6 +128,11 @@ enum Phase {
     /// The batch is synced, and the next one waits until it has the `expected` number of commands.
     Gathering {
         expected: usize,
+        until: Duration,
+    },
+    /// The batch is synced, and independent commands wait until its `last_index` is committed.
+    Committing {
+        last_index: u64,
         until: Duration,
     },
 }
@@ -152,8 +208,12 @@ impl GroupCommit {
                 batch.last_index = last_index;
                 batch.commands += commands;
             }
-            Phase::Syncing(_) | Phase::Gathering { .. } => {}
+            Phase::Syncing(_) | Phase::Gathering { .. } | Phase::Committing { .. } => {}
         }
+    }
+
+    pub(super) const fn is_on(&self) -> bool {
+        self.is_on
     }
 
     pub(super) const fn is_timing_sync(&self) -> bool {
@@ -170,23 +230,44 @@ impl GroupCommit {
         MAX_HELD_BYTES.min(HELD_BYTES_PER_MILLISECOND.saturating_mul(milliseconds.max(1)))
     }
 
-    fn decide(&mut self, proposals: &Proposals, durable: u64, now: Duration) -> Option<Hold> {
+    /// Whether commands share syncs although their callers are not waited for.
+    fn shares_syncs(&self) -> bool {
+        self.callers == Callers::Independent && self.has_fast_disk()
+    }
+
+    fn has_fast_disk(&self) -> bool {
+        self.shortest_sync.is_some_and(|shortest| shortest < MAX_SHARED_SYNC)
+    }
+
+    fn decide(
+        &mut self,
+        proposals: &Proposals,
+        durable: u64,
+        committed: u64,
+        now: Duration,
+    ) -> Option<Hold> {
         if let Phase::Syncing(batch) = self.phase
             && batch.last_index <= durable
         {
             self.phase = self.after_sync(batch, proposals.waiting.len(), now);
         }
 
+        let max_bytes = self.max_bytes();
+        let waiting = || Waiting::of(proposals, max_bytes);
         match self.phase {
-            Phase::Syncing(batch) if self.suspended_for == 0 => {
-                self.wait_for_sync(batch, Waiting::of(proposals, self.max_bytes()), now)
+            Phase::Syncing(batch) if self.without_callers.left == 0 || self.shares_syncs() => {
+                self.wait_for_sync(batch, waiting(), now)
             }
-            Phase::Gathering { expected, until } => self.wait_for_callers(
-                expected,
-                until,
-                Waiting::of(proposals, self.max_bytes()),
-                now,
-            ),
+            Phase::Gathering { expected, until } => {
+                self.wait_for_callers(expected, until, waiting(), now)
+            }
+            Phase::Committing { last_index, .. } if last_index <= committed => {
+                self.phase = Phase::Idle;
+                self.missed_commits = 0;
+                self.without_commits.length /= 2;
+                None
+            }
+            Phase::Committing { until, .. } => self.wait_for_commit(until, waiting(), now),
             Phase::Syncing(_) | Phase::Idle => None,
         }
     }
@@ -199,7 +280,7 @@ impl GroupCommit {
 
         let until = batch.appended_at + MIN_SYNC_WAIT.max(2 * self.usual_sync);
         let Some(hold) = waiting.hold(MAX_HELD, until) else {
-            self.suspend();
+            self.suspend(Callers::Unknown);
             return None;
         };
 
@@ -211,15 +292,25 @@ impl GroupCommit {
     /// The phase after the sync of `batch`, during which `behind` more commands have arrived.
     fn after_sync(&mut self, batch: Batch, behind: usize, now: Duration) -> Phase {
         let took = now.saturating_sub(batch.appended_at);
+        self.shortest_sync =
+            Some(self.shortest_sync.map_or(took, |shortest| took.min(shortest + SYNC_AGING)));
         if batch.is_timed {
             self.usual_sync = took.min(self.last_sync.unwrap_or(took));
             self.last_sync = Some(took);
         }
 
-        if self.suspended_for > 0 {
-            self.suspended_for -= 1;
-            return Phase::Idle;
+        // If the batch had gathered all callers, none was left to propose during its sync.
+        if self.callers == Callers::Gathered {
+            self.callers = Callers::Unknown;
+            let was_chance = 4 * behind >= batch.commands && batch.commands < MAX_HELD;
+            if was_chance && self.has_fast_disk() {
+                self.suspend(Callers::Independent);
+            }
         }
+        if self.without_callers.count_batch() {
+            return self.after_sync_without_callers(batch, now);
+        }
+
         // After an overdue sync, the next one has begun already.
         if !batch.is_timed || batch.is_overdue {
             return Phase::Idle;
@@ -230,6 +321,40 @@ impl GroupCommit {
         let returning = batch.commands - self.absent.min(batch.commands / 8);
         let expected = MAX_HELD.min(returning + behind);
         Phase::Gathering { expected, until: now + short_wait.max(slow_disk_wait) }
+    }
+
+    fn after_sync_without_callers(&mut self, batch: Batch, now: Duration) -> Phase {
+        if self.without_commits.count_batch() || !self.shares_syncs() || batch.is_overdue {
+            return Phase::Idle;
+        }
+
+        // The end of a sync that was not timed may be reported late.
+        let synced =
+            if batch.is_timed { now } else { now.min(batch.appended_at + self.usual_sync) };
+        Phase::Committing { last_index: batch.last_index, until: synced + COMMIT_WAIT }
+    }
+
+    fn wait_for_commit(
+        &mut self,
+        until: Duration,
+        waiting: Waiting,
+        now: Duration,
+    ) -> Option<Hold> {
+        if now < until && waiting.count == 0 {
+            return None; // no timer is needed yet
+        }
+        if let Some(hold) = waiting.hold(MAX_HELD, until)
+            && now < until
+        {
+            return Some(hold);
+        }
+
+        self.phase = Phase::Idle;
+        self.missed_commits = self.missed_commits.saturating_add(1);
+        if self.missed_commits >= MAX_MISSED_COMMITS {
+            self.without_commits.begin();
+        }
+        None
     }
 
     fn wait_for_callers(
@@ -249,10 +374,16 @@ impl GroupCommit {
         let are_most_back = waiting.count >= expected - expected / 8;
         if are_most_back {
             // A few commands may have come by chance, so they count for less than many.
-            self.suspension -= waiting.count.min(self.suspension.div_ceil(2));
+            let length = &mut self.without_callers.length;
+            *length -= waiting.count.min(length.div_ceil(2));
+            self.callers = Callers::Gathered;
             self.note_absent(expected.saturating_sub(waiting.count));
         } else if waiting.count > 0 {
-            self.suspend();
+            self.suspend(if waiting.room.is_some() {
+                Callers::Independent
+            } else {
+                Callers::Unknown
+            });
         }
         None
     }
@@ -269,16 +400,16 @@ impl GroupCommit {
         }
     }
 
-    fn suspend(&mut self) {
-        self.suspension = MAX_SUSPENSION.min(4 * self.suspension + 3);
-        self.suspended_for = self.suspension;
+    fn suspend(&mut self, callers: Callers) {
+        self.without_callers.begin();
+        self.callers = callers;
     }
 }
 
 impl Core {
     /// Switches group commit on or off (O35). A driver that switches it on has to [set the time](Self::set_time), to
     /// report a write at once while the core [awaits it](Self::awaits_own_write), and to poll when a
-    /// [hold](Self::hold) ends.
+    /// [hold](Self::hold) ends, or a [commit notice is due](Self::commit_notice_due).
     #[doc(hidden)]
     pub const fn set_group_commit(&mut self, is_on: bool) {
         self.group_commit.is_on = is_on;
@@ -299,7 +430,9 @@ impl Core {
         }
 
         let durable = self.pipeline.durable_index();
-        self.group_commit.hold = self.group_commit.decide(&self.proposals, durable, self.now);
+        let committed = self.raw.raft.raft_log.committed;
+        self.group_commit.hold =
+            self.group_commit.decide(&self.proposals, durable, committed, self.now);
         self.group_commit.hold
     }
 

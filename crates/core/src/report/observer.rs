@@ -40,10 +40,11 @@ const LOG_TARGET: &str = "oarlock_raftnode::observer";
 /// }
 /// ```
 ///
-/// With [`Config::shared_passes`](crate::Config::shared_passes), the methods that say "on the node thread" may also run
-/// on the other threads that run the node's event loop.
+/// **Threads.** A method that says "in the event loop" is called on the thread that runs the node's loop at that
+/// moment, and never on two at once. That is `oarlock-node`, the log's writer, or a reader of the TCP transport. With
+/// [`Config::shared_passes`](crate::Config::shared_passes) it may also be a thread of yours.
 pub trait Observer: Send + Sync + 'static {
-    /// Term, role or leader changed; called before anything else of that Ready is done. On the node thread.
+    /// Term, role or leader changed; called before anything else of that Ready is done. In the event loop.
     fn role_changed(&self, vitals: &Vitals) {
         let _ = vitals;
     }
@@ -53,18 +54,18 @@ pub trait Observer: Send + Sync + 'static {
         let _ = took;
     }
 
-    /// The members changed. On the node thread.
+    /// The members changed. In the event loop.
     fn members_changed(&self, cluster: &Cluster) {
         let _ = cluster;
     }
 
-    /// A heartbeat to `peer` left later than twice its interval after the last one, by `late`. On the node thread.
+    /// A heartbeat to `peer` left later than twice its interval after the last one, by `late`. In the event loop.
     fn heartbeat_late(&self, peer: u64, late: Duration) {
         let _ = (peer, late);
     }
 
     /// The disk or the apply loop has made no progress for an election timeout. Called once, until there is progress
-    /// again. On the node thread, or, if that is blocked in a write, on a separate thread.
+    /// again. In the event loop, or, if that is blocked in a write, on a separate thread.
     fn stalled(&self, what: Stalled) {
         let _ = what;
     }

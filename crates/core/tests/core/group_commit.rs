@@ -14,6 +14,8 @@ use crate::support::sim::{Sim, elected};
 const MICROSECOND: Duration = Duration::from_micros(1);
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SYNC: Duration = Duration::from_micros(200);
+/// Independent commands do not wait for such a sync.
+const SLOW_SYNC: Duration = Duration::from_micros(900);
 
 /// A cluster that member 1 leads, with group commit.
 struct Leader {
@@ -83,7 +85,7 @@ impl Leader {
         let mut batches = 0;
         while self.sim.core(1).hold().is_none() {
             assert_eq!(self.propose(1), 1, "a command waits during a suspension");
-            self.sync(SYNC);
+            self.sync(SLOW_SYNC);
             self.sim.settle();
             assert_eq!(self.propose(8), 8);
             batches += 1;
@@ -91,7 +93,26 @@ impl Leader {
         batches
     }
 
+    /// Callers have not come back, and the next batch is being synced.
+    fn with_independent_commands() -> Self {
+        let mut leader = Self::new();
+        leader.propose(8);
+        leader.sync(SYNC);
+        leader.sim.settle();
+        assert_eq!([leader.propose(2), leader.pass(2 * SYNC)], [0, 2]);
+        leader
+    }
+
+    /// Whether both followers know all that the leader has committed, once all messages are delivered.
+    fn has_told_commit(&mut self) -> bool {
+        self.sim.settle();
+        let commit = self.sim.core(1).vitals().commit;
+        [2, 3].iter().all(|id| self.sim.core(*id).vitals().commit == commit)
+    }
+
     fn assert_applied_in_order(&mut self) {
+        self.sim.settle();
+        self.pass(5 * MILLISECOND); // for the last commit notice
         self.sim.settle();
         let expected: Vec<_> = (0..self.proposed).map(|n| n.to_string()).collect();
         for id in 1..=3 {
@@ -238,7 +259,7 @@ fn waits_in_vain_suspend_group_commit_for_longer_each_time() {
     let mut leader = Leader::new();
     leader.propose(8);
     let wait_for = |leader: &mut Leader, returning| {
-        leader.sync(SYNC);
+        leader.sync(SLOW_SYNC);
         leader.propose(returning);
         leader.pass(MILLISECOND);
         leader.count_suspension()
@@ -252,6 +273,82 @@ fn waits_in_vain_suspend_group_commit_for_longer_each_time() {
     assert_eq!(wait_for(&mut leader, 7), 0, "one straggler in eight");
     assert_eq!(wait_for(&mut leader, 1), 3, "old failures still count");
     leader.assert_applied_in_order();
+}
+
+#[test]
+fn independent_commands_wait_for_a_short_sync_and_its_commit() {
+    let mut leader = Leader::with_independent_commands();
+    assert_eq!([leader.propose(1), leader.sync(SYNC), leader.propose(1)], [0, 0, 0]);
+    assert_eq!(leader.appends(Sim::settle), 2, "the commit ends the wait");
+    leader.assert_applied_in_order();
+}
+
+#[test]
+fn the_wait_for_a_commit_is_bounded_and_is_suspended_for_distant_followers() {
+    let mut leader = Leader::with_independent_commands();
+    let waits = [(); 9].map(|()| {
+        let mut appended = leader.propose(1) + leader.sync(SYNC);
+        let mut waited = 0;
+        while appended == 0 {
+            appended = leader.pass(100 * MICROSECOND);
+            waited += 100;
+        }
+        waited
+    });
+    // The fourth batch waits for its callers once more.
+    assert_eq!(waits, [300, 300, 300, 400, 300, 0, 0, 0, 300], "the waits in microseconds");
+    leader.assert_applied_in_order();
+}
+
+#[test]
+fn commands_that_go_on_arriving_during_the_next_sync_were_gathered_by_chance() {
+    let mut leader = Leader::new();
+    assert_eq!([leader.propose(4), leader.sync(SYNC), leader.propose(4)], [4, 0, 4]);
+    assert_eq!([leader.propose(1), leader.sync(SYNC)], [0, 0]);
+    assert_eq!(leader.appends(Sim::settle), 1, "it waits for callers that are not away");
+}
+
+#[test]
+fn only_the_commit_of_a_burst_waits_for_the_next_append_and_at_most_5_ms() {
+    let mut leader = Leader::new();
+    leader.propose(1);
+    assert!(leader.has_told_commit(), "an isolated write waits");
+
+    leader.pass(4 * MILLISECOND);
+    leader.propose(1);
+    assert!(!leader.has_told_commit(), "a burst gets a notice for each write");
+    assert_eq!(leader.sim.core(1).commit_notice_due(), Some(9 * MILLISECOND));
+    leader.pass(5 * MILLISECOND);
+    assert!(leader.has_told_commit(), "the notice waits too long");
+
+    leader.propose(1);
+    assert!(leader.has_told_commit(), "an isolated write waits");
+}
+
+#[test]
+fn a_commit_that_a_follower_awaits_is_told_at_once_also_in_a_burst() {
+    let events: [fn(&mut Sim); 4] = [
+        |sim| _ = sim.propose(2, "forwarded"),
+        |sim| {
+            sim.core(2).handle_read(7);
+            sim.poll(2);
+        },
+        |sim| _ = sim.change(1, ChangeEntry::new(Change::AddLearner(member(4)))),
+        |sim| {
+            sim.core(1).set_group_commit(false); // as for a stop
+            sim.poll(1);
+        },
+    ];
+    for (case, event) in events.into_iter().enumerate() {
+        let mut leader = Leader::new();
+        for _ in 0..2 {
+            leader.propose(1);
+            leader.sim.settle();
+        }
+        assert!(!leader.has_told_commit());
+        event(&mut leader.sim);
+        assert!(leader.has_told_commit(), "case {case} waits");
+    }
 }
 
 #[test]

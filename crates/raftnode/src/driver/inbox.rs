@@ -21,7 +21,7 @@ use super::runtime::{OwnThreads, Runtime, Work};
 mod caller_runs;
 mod held;
 pub(super) mod input;
-pub(crate) use caller_runs::EventLoop;
+pub(crate) use caller_runs::{Caller, EventLoop};
 
 /// The limit of waiting messages from peers. Further ones are dropped, as in a network.
 const MAX_MESSAGES: usize = 4096;
@@ -49,8 +49,8 @@ pub(crate) struct Inbox {
     /// Whether the leader holds commands back. Only the thread that runs the loop uses it.
     is_holding: AtomicBool,
     max_requests: usize,
-    /// The event loop, if callers may run it.
-    event_loop: OnceLock<Weak<dyn EventLoop>>,
+    /// The event loop, and the least trusted callers that may run it.
+    event_loop: OnceLock<(Weak<dyn EventLoop>, Caller)>,
     runtime: Arc<dyn Runtime>,
     /// Whether data is taken in turns of [`TURN_BYTES`].
     takes_turns: bool,

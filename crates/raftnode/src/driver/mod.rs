@@ -19,9 +19,9 @@
 //! The node thread never waits for another of these threads, so no two can wait for each other. It does not wait for a
 //! disk either, except that a sole member has no writer thread, so its node thread writes.
 //!
-//! With [`Config::shared_passes`](crate::Config::shared_passes), another thread may run an iteration of the event loop
-//! while the node thread sleeps (O43). That is an exception to the rule above: the node thread may wait for the end of
-//! this iteration.
+//! The writer, a reader of the TCP transport, and with [`Config::shared_passes`](crate::Config::shared_passes) a thread
+//! of the user's, may run an iteration of the event loop while the node thread sleeps (O43). That is an exception to
+//! the rule above: the node thread may wait for the end of this iteration.
 //!
 //! A [node without threads](crate::hosted) runs the same code. Its owner does the work of `oarlock-node`, `-writer`
 //! and `-apply`. That of `-reader`, `-answers`, `-compare`, `-snapshot` and `-purge` becomes jobs. Such a node has no

@@ -1,5 +1,6 @@
 //! Passes of the node on other threads (O43), and reads of a sole member without any pass (O24).
 
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Sender, channel};
@@ -8,9 +9,11 @@ use std::time::Duration;
 
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::error::NodeError;
-use oarlock_raftnode::membership::{Change, Member};
+use oarlock_raftnode::membership::{Change, Cluster, Member};
 use oarlock_raftnode::requests::Results;
 use oarlock_raftnode::status::{Observer, Vitals};
+use oarlock_raftnode::storage::{MemSnapshots, MemStore};
+use oarlock_raftnode::transport::{TcpOptions, TcpTransport};
 use oarlock_raftnode::{Applied, Config, NodeBuilder, NodeEnd, ProposeError};
 use parking_lot::Mutex;
 
@@ -25,6 +28,12 @@ fn shared() -> Config {
 struct Roles {
     threads: Mutex<Vec<String>>,
     panics: AtomicBool,
+}
+
+impl Roles {
+    fn has_run_on_a_caller(&self) -> bool {
+        self.threads.lock().iter().any(|name| name != "oarlock-node" && name != "oarlock-writer")
+    }
 }
 
 impl Observer for Roles {
@@ -66,21 +75,55 @@ fn change_leader(cluster: &TestCluster) {
 }
 
 #[test]
-fn callbacks_leave_the_node_thread_only_with_shared_passes() {
-    let on_callers = |roles: &Roles| roles.threads.lock().iter().any(|name| name != "oarlock-node");
+fn callbacks_run_on_the_threads_of_other_transports_only_with_shared_passes() {
     let (cluster, roles) = observed(config());
     for _ in 0..20 {
         change_leader(&cluster);
     }
     assert!(
-        !roles.threads.lock().is_empty() && !on_callers(&roles),
+        !roles.threads.lock().is_empty() && !roles.has_run_on_a_caller(),
         "a caller runs the loop without the setting"
     );
 
     let (cluster, roles) = observed(shared());
     wait_for("an iteration on a caller", || {
         change_leader(&cluster);
-        on_callers(&roles).then_some(())
+        roles.has_run_on_a_caller().then_some(())
+    });
+}
+
+#[test]
+fn the_readers_of_the_tcp_transport_run_passes_by_default() {
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let url = |at: usize| [format!("http://{}", listeners[at].local_addr().expect("bound"))];
+    let cluster =
+        Cluster::from_initial("tcp", &[("0", url(0)), ("1", url(1))]).expect("a valid list");
+
+    let roles = Arc::new(Roles::default());
+    let nodes = Vec::from_iter(listeners.into_iter().zip(["0", "1"]).map(|(listener, name)| {
+        let id = cluster.members().find(|member| member.name == name).expect("a founder").id;
+        let (mut log, snapshots) = (MemStore::new(), Arc::new(MemSnapshots::new()));
+        let how = Boot::New { id, cluster: cluster.clone() };
+        let recovered = boot(&mut log, &snapshots, &how).expect("it boots");
+        let transport = TcpTransport::new(recovered.identity(), vec![listener], TcpOptions::new());
+
+        let builder = NodeBuilder::new(config(), recovered, Box::new(log), snapshots);
+        let connect = |handler| {
+            let transport = transport?;
+            transport.start(handler)?;
+            Ok(Arc::new(transport))
+        };
+        builder
+            .observer(Arc::clone(&roles) as _)
+            .start(Journal::default(), connect)
+            .expect("it starts")
+    }));
+
+    wait_for("an iteration on a reader", || {
+        for (from, to) in [(0, 1), (1, 0)] {
+            let _ = nodes[from].transfer_leader(nodes[to].id()).wait();
+        }
+        roles.has_run_on_a_caller().then_some(())
     });
 }
 

@@ -22,7 +22,7 @@ fn count(outcome: &Outcome, name: &str) -> u64 {
 /// Runs seeds until a hold has ended in each of these ways.
 fn run_until_met(faults: &[Fault], ends: &[&str]) {
     let mut missing = ends.to_vec();
-    for seed in SEEDS {
+    for seed in SEEDS.into_iter().chain(37..120) {
         let outcome = run(seed, faults);
         missing.retain(|end| count(&outcome, end) == 0);
         if missing.is_empty() {
@@ -36,6 +36,14 @@ fn run_until_met(faults: &[Fault], ends: &[&str]) {
 fn some_seeds_hold_commands_back_and_others_none() {
     let [without, with] = [0, SEEDS[0]].map(|seed| count(&run(seed, &[]), HELD));
     assert!(without == 0 && with > 0, "{without} and {with} {HELD}");
+}
+
+#[test]
+fn independent_commands_wait_for_a_commit_and_commit_notices_for_an_append() {
+    run_until_met(
+        &[],
+        &["commands held back for a commit", "bursts whose commit notices have waited"],
+    );
 }
 
 #[test]

@@ -362,7 +362,7 @@ fn deliver(
         stats.received_bytes += bytes;
     });
 
-    let faults = handler.receive_many(id, lane, messages);
+    let faults = handler.receive_on_reader(id, lane, messages);
     for fault in faults.iter() {
         record_faulty_message(shared, id, fault);
     }

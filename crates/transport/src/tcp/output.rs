@@ -1,7 +1,7 @@
 //! The sending half of a lane's connection.
 //!
-//! The lane's thread sends the queued envelopes. While the queue is empty, a caller with a few small messages writes
-//! them to the socket itself, which saves waking that thread. The caller never waits for the socket: bytes that the
+//! The lane's thread sends the queued envelopes. While the queue is empty, a caller with a little to send writes
+//! it to the socket itself, which saves waking that thread. The caller never waits for the socket: bytes that the
 //! system does not take at once are left to the lane's thread.
 
 use std::io::{self, IoSlice};
@@ -15,7 +15,7 @@ use crate::Envelope;
 use crate::codec::{ChecksumKey, FrameLimits, Kind, append_frame, seal};
 
 /// The most bytes that a caller writes itself. Copying more would keep it from its work for longer than a wake takes.
-const MAX_DIRECT_BYTES: usize = 32 << 10;
+const MAX_DIRECT_BYTES: usize = 256 << 10;
 
 /// Notices a caller that sends message after message. It would make a system call for each, where the lane's thread
 /// makes one for all that have queued up.

@@ -24,8 +24,8 @@ use parking_lot::Mutex;
 use raft::eraftpb::{Entry, HardState};
 
 use super::ack::Ack;
-use crate::driver::inbox::Urgency;
 use crate::driver::inbox::input::Control;
+use crate::driver::inbox::{Caller, Urgency};
 use crate::driver::state::NodeState;
 use crate::log;
 
@@ -495,7 +495,7 @@ fn serve(mut writer: Writer, queue: &Receiver<WriteJob>) {
                 Err(error) => return shared.inbox.control(Control::WriteFailed(error)),
             };
             if urgency > Urgency::Routine && shared.inbox.wakes_for(urgency) {
-                shared.inbox.with_caller_runs(|_| reports.deliver(&shared, urgency));
+                shared.inbox.with_caller_runs(Caller::Own, |_| reports.deliver(&shared, urgency));
             } else {
                 reports.deliver(&shared, urgency);
             }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use oarlock_core::{Busy, ProposeError};
 
 use super::{NodeHandle, PROPOSAL_BYTES};
+use crate::driver::inbox::Caller;
 use crate::driver::inbox::input::Data;
 use crate::driver::requests::proposal::Proposal;
 use crate::driver::requests::results::{Numbered, Results, deliver};
@@ -103,7 +104,7 @@ impl<R: Send + 'static> NodeHandle<R> {
 
         // Only a lone proposal may run the loop on this thread. Under load, the node thread builds larger batches.
         let (not_taken, reason) = if requests.len() == 1 && self.proposals_pending() == 1 {
-            shared.inbox.with_caller_runs(|inbox| inbox.requests(requests))
+            shared.inbox.with_caller_runs(Caller::User, |inbox| inbox.requests(requests))
         } else {
             shared.inbox.requests(requests)
         };

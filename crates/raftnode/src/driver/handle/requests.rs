@@ -8,6 +8,7 @@ use oarlock_core::{Applied, Busy, ProposeError, ReadError};
 use oarlock_membership::ProposalId;
 
 use super::{NodeHandle, PROPOSAL_BYTES};
+use crate::driver::inbox::Caller;
 use crate::driver::inbox::input::{Data, ReadKind};
 use crate::driver::requests::proposal::Proposal;
 use crate::driver::requests::waiters::{Waiter, WaiterTable};
@@ -100,7 +101,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     pub(super) fn read(&self, deadline: Instant, kind: ReadKind) -> Pending<u64, ReadError> {
         let (resolver, pending) = pending();
         let read = Data::Read { resolver, deadline, kind };
-        match self.shared().inbox.with_caller_runs(|inbox| inbox.data(read)) {
+        match self.shared().inbox.with_caller_runs(Caller::User, |inbox| inbox.data(read)) {
             Ok(()) => pending.by(deadline),
             Err(reason) => {
                 Pending::ready(Err(reason.into_error(ReadError::Busy, ReadError::Stopped)))

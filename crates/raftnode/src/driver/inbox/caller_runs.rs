@@ -19,6 +19,15 @@ const MAX_ENTRIES: usize = 64;
 /// The most iterations that one caller runs in a row.
 const MAX_ITERATIONS: usize = 3;
 
+/// Whose thread adds an item, by ascending trust.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Caller {
+    /// It may hold a lock that the callbacks of an iteration need.
+    User,
+    /// The log's writer, or a reader of the TCP transport, which hold no lock of the user's.
+    Own,
+}
+
 /// The node's event loop, as callers run it.
 pub(crate) trait EventLoop: Send + Sync {
     /// Takes everything from the inbox and handles it, without waiting for a disk or a peer. Returns when the node
@@ -41,9 +50,9 @@ impl Queues {
 }
 
 impl Inbox {
-    /// Lets callers run the event loop from now on, whenever the node thread is [parked](Self::park).
-    pub(crate) fn enable_caller_runs(&self, event_loop: Weak<dyn EventLoop>) {
-        let _ = self.event_loop.set(event_loop); // set here only
+    /// Lets callers from `least` up run the event loop from now on, whenever the node thread is [parked](Self::park).
+    pub(crate) fn enable_caller_runs(&self, event_loop: Weak<dyn EventLoop>, least: Caller) {
+        let _ = self.event_loop.set((event_loop, least)); // set here only
     }
 
     /// Sleeps until `deadline`, or until there is work that no caller runs.
@@ -61,8 +70,8 @@ impl Inbox {
 
     /// Calls `add`, and handles what it has added on this thread if the node thread is parked. The caller holds no
     /// lock.
-    pub(crate) fn with_caller_runs<T>(&self, add: impl FnOnce(&Self) -> T) -> T {
-        let mut guard = self.enter();
+    pub(crate) fn with_caller_runs<T>(&self, caller: Caller, add: impl FnOnce(&Self) -> T) -> T {
+        let mut guard = self.enter(caller);
         let added = add(self);
         if let Some(guard) = &mut guard {
             guard.run_iterations();
@@ -70,8 +79,8 @@ impl Inbox {
         added
     }
 
-    fn enter(&self) -> Option<CallerGuard<'_>> {
-        let event_loop = self.event_loop.get()?;
+    fn enter(&self, caller: Caller) -> Option<CallerGuard<'_>> {
+        let (event_loop, _) = self.event_loop.get().filter(|(_, least)| caller >= *least)?;
         let mut queues = self.queues.lock();
         let is_free = queues.parked_until.is_some() && !queues.is_caller_running;
         queues.is_caller_running |= is_free;
@@ -160,7 +169,7 @@ mod tests {
             iterations: Mutex::default(),
             in_iteration,
         });
-        node.inbox.enable_caller_runs(Arc::downgrade(&node) as Weak<dyn EventLoop>);
+        node.inbox.enable_caller_runs(Arc::downgrade(&node) as Weak<dyn EventLoop>, Caller::User);
         let sleeper = Arc::clone(&node);
         let thread = thread::spawn(move || sleeper.inbox.park(Instant::now() + HOUR));
         while node.inbox.queues.lock().parked_until.is_none() {
@@ -170,7 +179,9 @@ mod tests {
     }
 
     fn bring(inbox: &Inbox, items: usize) {
-        inbox.with_caller_runs(|inbox| inbox.requests((0..items).map(|_| Data::Campaign)));
+        inbox.with_caller_runs(Caller::User, |inbox| {
+            inbox.requests((0..items).map(|_| Data::Campaign))
+        });
     }
 
     fn assert_wakes(thread: &JoinHandle<()>, why: &str) {

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::Node;
 use crate::driver::inbox::input::{Control, Data};
-use crate::driver::inbox::{Bursts, EventLoop};
+use crate::driver::inbox::{Bursts, Caller, EventLoop};
 use crate::driver::panicked;
 use crate::driver::requests::waiters::WaiterTable;
 use crate::driver::state::NodeState;
@@ -45,9 +45,8 @@ impl Node {
         let shared = Arc::clone(&self.shared);
         let waiters = Arc::clone(&self.waiters);
         let state = Arc::new(Mutex::new(LoopState::new(self)));
-        if shared.config.shared_passes {
-            shared.inbox.enable_caller_runs(Arc::downgrade(&state) as Weak<dyn EventLoop>);
-        }
+        let least = if shared.config.shared_passes { Caller::User } else { Caller::Own };
+        shared.inbox.enable_caller_runs(Arc::downgrade(&state) as Weak<dyn EventLoop>, least);
 
         let mut state = state.lock();
         let mut wake = state.guarded(|node, _| node.poll());

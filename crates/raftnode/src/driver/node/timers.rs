@@ -35,6 +35,7 @@ impl Node {
         wake_by(self.ticker.next().filter(|_| !is_asleep));
         wake_by(self.core.next_read_round().map(|due| self.started + due).filter(|at| *at > now));
         wake_by(self.core.hold().map(|hold| self.started + hold.until));
+        wake_by(self.core.commit_notice_due().map(|due| self.started + due));
         wake_by(self.waiters.next_deadline());
         wake_by(self.callers.next_deadline(now));
         wake_by(self.shared.questions.any().then(|| self.next_questions.max(now)));

@@ -13,6 +13,7 @@ use oarlock_transport::{FrameFault, Handler, Lane, PeerInfo, Refusal};
 use oarlock_wire::{self as wire, Hello, Inbound};
 use parking_lot::{Mutex, RwLock};
 
+use crate::driver::inbox::Caller;
 use crate::driver::inbox::input::{Control, Data};
 use crate::driver::snapshots;
 use crate::driver::state::{NodeState, Published};
@@ -124,8 +125,30 @@ impl PeerHandler {
         }))
     }
 
-    fn pass_on(&self, messages: impl IntoIterator<Item = Data>) {
-        let dropped = self.shared.inbox.with_caller_runs(|inbox| inbox.messages(messages));
+    fn receive_all(
+        &self,
+        from: u64,
+        messages: Vec<(Bytes, Vec<Bytes>)>,
+        caller: Caller,
+    ) -> Vec<FrameFault> {
+        if let Err(fault) = self.check_admitted(from) {
+            return vec![fault; messages.len()];
+        }
+
+        let mut decoded = Vec::with_capacity(messages.len());
+        let mut faults = Vec::new();
+        for (head, payloads) in messages {
+            match self.decode(from, head, payloads) {
+                Ok(data) => decoded.extend(data),
+                Err(fault) => faults.push(fault),
+            }
+        }
+        self.pass_on(decoded, caller);
+        faults
+    }
+
+    fn pass_on(&self, messages: impl IntoIterator<Item = Data>, caller: Caller) {
+        let dropped = self.shared.inbox.with_caller_runs(caller, |inbox| inbox.messages(messages));
         if dropped > 0 {
             self.shared.counters.messages_shed.add(dropped); // as if the network had lost them
         }
@@ -257,7 +280,7 @@ impl Handler for PeerHandler {
         payloads: Vec<Bytes>,
     ) -> Result<(), FrameFault> {
         self.check_admitted(from)?;
-        self.pass_on(self.decode(from, head, payloads)?);
+        self.pass_on(self.decode(from, head, payloads)?, Caller::User);
         Ok(())
     }
 
@@ -267,20 +290,16 @@ impl Handler for PeerHandler {
         _lane: Lane,
         messages: Vec<(Bytes, Vec<Bytes>)>,
     ) -> Vec<FrameFault> {
-        if let Err(fault) = self.check_admitted(from) {
-            return vec![fault; messages.len()];
-        }
+        self.receive_all(from, messages, Caller::User)
+    }
 
-        let mut decoded = Vec::with_capacity(messages.len());
-        let mut faults = Vec::new();
-        for (head, payloads) in messages {
-            match self.decode(from, head, payloads) {
-                Ok(data) => decoded.extend(data),
-                Err(fault) => faults.push(fault),
-            }
-        }
-        self.pass_on(decoded);
-        faults
+    fn receive_on_reader(
+        &self,
+        from: u64,
+        _lane: Lane,
+        messages: Vec<(Bytes, Vec<Bytes>)>,
+    ) -> Vec<FrameFault> {
+        self.receive_all(from, messages, Caller::Own)
     }
 
     fn receive_snapshot(

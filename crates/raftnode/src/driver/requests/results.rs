@@ -11,8 +11,8 @@ use crate::waiter::Abandoned;
 pub trait Results<R>: Send + Sync {
     /// Takes results that are known at the same time, each with the number of its proposal.
     ///
-    /// Called on the node's threads, which wait meanwhile: store the results, and wake the thread that handles them.
-    /// Called during `propose_many` for proposals that are refused at once. With
+    /// Called on the threads of the node and its transport, which wait meanwhile: store the results, and wake the
+    /// thread that handles them. Called during `propose_many` for proposals that are refused at once. With
     /// [`Config::shared_passes`](crate::Config::shared_passes), any thread that runs the node's event loop may call it.
     fn take(&self, results: Vec<(u64, Result<Applied<R>, ProposeError>)>);
 }

@@ -28,6 +28,8 @@ pub(crate) struct HeldCommands {
     pub(crate) step: Option<HoldEnd>,
     /// The reading of the member's clock for which a wake is scheduled.
     pub(crate) wake: Option<Duration>,
+    /// The same for a commit index that waits for the next append.
+    pub(crate) notice_wake: Option<Duration>,
 }
 
 impl HeldCommands {
@@ -73,12 +75,16 @@ impl<M: StateMachine> Node<M> {
         }
 
         let is_holding = self.leads() && self.core.hold().is_some();
+        // A wait for callers expects at most a few commands here, and the other two waits any number.
+        let awaits_commit = self.core.hold().is_some_and(|hold| hold.commands > 512)
+            && self.core.durable_index() == self.core.log_bounds().1;
         let commands = &mut self.process.commands;
         let proposed = take(&mut commands.proposed);
         if is_holding {
             for id in proposed {
                 cx.env.trace.log(self.id, || format!("holds command {} back", id.sequence));
                 cx.env.holds.commands += 1;
+                cx.env.holds.for_commits += u64::from(awaits_commit);
                 commands.held.insert(id);
             }
         } else {

@@ -26,6 +26,8 @@ const NAMES: [&str; 7] = [
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HoldCounts {
     pub(crate) commands: u64,
+    pub(crate) for_commits: u64,
+    pub(crate) bursts: u64,
     ends: [u64; NAMES.len()],
 }
 
@@ -35,7 +37,11 @@ impl HoldCounts {
     }
 
     pub(crate) fn named(self) -> impl Iterator<Item = (&'static str, u64)> {
-        let commands = ("commands held back by group commit", self.commands);
-        std::iter::once(commands).chain(NAMES.into_iter().zip(self.ends))
+        let waits = [
+            ("commands held back by group commit", self.commands),
+            ("commands held back for a commit", self.for_commits),
+            ("bursts whose commit notices have waited", self.bursts),
+        ];
+        waits.into_iter().chain(NAMES.into_iter().zip(self.ends))
     }
 }

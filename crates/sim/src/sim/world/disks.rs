@@ -27,7 +27,7 @@ impl Disks {
 impl<M: StateMachine> World<'_, M> {
     /// A member whose disk is idle has something to write.
     pub(super) fn begin_write(&mut self, pid: ProcessId) {
-        let delay = self.disks.random.below(2);
+        let delay = if self.holds.has_fast_disks { 0 } else { self.disks.random.below(2) };
         self.after(delay, SimEvent::Write(pid));
     }
 
@@ -43,6 +43,8 @@ impl<M: StateMachine> World<'_, M> {
             1_000..10_000
         } else if is_slow {
             50..1_000
+        } else if self.holds.has_fast_disks {
+            0..2
         } else {
             1..8
         };

@@ -38,6 +38,8 @@ pub(super) enum SimEvent {
     CallerReturns(ProcessId, u64),
     /// A leader's clock reaches this reading, until which it holds commands back.
     HoldEnds(ProcessId, Duration),
+    /// A leader's clock reaches this reading, until which a commit index waits for the next append.
+    NoticeDue(ProcessId, Duration),
     /// A fault strikes a leader while it holds commands back.
     InterruptHold(ProcessId),
     /// A read reaches a member. The numbers: the highest index applied anywhere when the client asked, and the call.
@@ -84,6 +86,7 @@ impl SimEvent {
             | Self::Fetch((id, _), _)
             | Self::Fetched((id, _), ..)
             | Self::HoldEnds((id, _), _)
+            | Self::NoticeDue((id, _), _)
             | Self::ReadArrives((id, _), ..)
             | Self::LeadershipCheck((id, _))
             | Self::ServiceTurn((id, _))

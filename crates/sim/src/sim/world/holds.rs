@@ -26,6 +26,8 @@ const MOST_RETURNS: u64 = 6;
 
 pub(super) struct Holds {
     pub(super) are_on: bool,
+    /// Whether writes usually take no time. Only then do independent commands wait for syncs and commits.
+    pub(super) has_fast_disks: bool,
     /// Nothing else draws from it, so that the seeds without group commit do not depend on this file.
     random: Random,
     /// By call: how often its caller writes again.
@@ -33,8 +35,10 @@ pub(super) struct Holds {
 }
 
 impl Holds {
-    pub(super) const fn new(mut random: Random) -> Self {
-        Self { are_on: random.one_in(3), random, returns: BTreeMap::new() }
+    pub(super) fn new(mut random: Random) -> Self {
+        let are_on = random.one_in(3);
+        let has_fast_disks = are_on && random.clone().one_in(3);
+        Self { are_on, has_fast_disks, random, returns: BTreeMap::new() }
     }
 
     /// Draws how often the callers of one moment write again.
@@ -91,6 +95,28 @@ impl<M: StateMachine> World<'_, M> {
             node.process.commands.step = Some(HoldEnd::Deadline);
             Ok(())
         });
+    }
+
+    /// Wakes a leader when a commit index has waited long enough, as the node thread's timer does.
+    pub(super) fn await_notice(&mut self, pid: ProcessId) {
+        let Some(node) = self.cluster.node_mut(pid.0) else { return };
+        let Some(due) = node.core.commit_notice_due() else { return };
+        if node.process.commands.notice_wake.replace(due) != Some(due) {
+            let delay = self.clocks.delay_until(pid.0, due, self.env.trace.now);
+            self.after(delay, SimEvent::NoticeDue(pid, due));
+        }
+    }
+
+    /// The timer that was set for the reading `due` of a member's clock expires.
+    pub(super) fn end_wait_of_notice(&mut self, pid: ProcessId, due: Duration) {
+        let wake = self.cluster.node(pid.0).and_then(|node| node.process.commands.notice_wake);
+        if wake == Some(due) {
+            self.act(pid, |node, cx| {
+                node.process.commands.notice_wake = None;
+                cx.env.holds.bursts += 1;
+                Ok(())
+            });
+        }
     }
 
     /// Lets a fault strike a leader, if it still holds commands back.

@@ -238,6 +238,7 @@ impl<'a, M: StateMachine> World<'a, M> {
             SimEvent::ClientCall => self.client_call(),
             SimEvent::CallerReturns(pid, returns) => self.write_repeatedly(pid, returns),
             SimEvent::HoldEnds(pid, until) => self.end_hold(pid, until),
+            SimEvent::NoticeDue(pid, due) => self.end_wait_of_notice(pid, due),
             SimEvent::InterruptHold(pid) => self.interrupt_hold(pid),
             SimEvent::ReadArrives(pid, known, call) => self.begin_read(pid, known, call),
             SimEvent::LeadershipCheck(pid) => self.confirm_leadership(pid, None),

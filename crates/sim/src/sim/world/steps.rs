@@ -86,6 +86,7 @@ impl<M: StateMachine> World<'_, M> {
         }
         self.schedule_threads(pid);
         self.await_end_of_hold(pid);
+        self.await_notice(pid);
 
         let Some(node) = self.cluster.node_mut(id).or(self.ended.as_mut()) else { return };
         let vitals = node.core.vitals();
