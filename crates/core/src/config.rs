@@ -294,7 +294,7 @@ impl Config {
     /// Selects commands whose commit index is synced before they are applied, answered or announced, as for a
     /// membership change. A member that has applied such a command applies it again at every restart, even after a
     /// power loss and without a leader. That suits changes of access rights, and costs a second sync for each.
-    /// `is_chosen` is called for every command on the node thread, so keep it short. Defaults to no commands.
+    /// `is_chosen` is called for every command in the event loop, so keep it short. Defaults to no commands.
     pub const fn sync_commits_of(mut self, is_chosen: fn(&[u8]) -> bool) -> Self {
         self.0.sync_commits_of = Some(is_chosen);
         self

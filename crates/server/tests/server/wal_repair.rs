@@ -127,6 +127,14 @@ fn tools_name_a_renamed_snapshot_and_a_start_takes_it_back() {
 
         member.kill();
         fs::remove_dir_all(dir.join("member/snap"))?;
-        run(&["wal", "repair"], &dir, EX_DATAERR, "no snapshot reaches")
+        run(&["wal", "repair"], &dir, EX_DATAERR, "no snapshot reaches")?;
+
+        let copy = scratch.path().join("copy");
+        fs::create_dir(&copy)?;
+        let files = fs::read_dir(dir.join("member/wal"))?.flatten();
+        for file in files.filter(|file| file.path().extension().is_some_and(|it| it == "wal")) {
+            fs::copy(file.path(), copy.join(file.file_name()))?;
+        }
+        run(&["wal", "repair"], &copy, 0, "nothing to repair")
     });
 }

@@ -37,7 +37,8 @@ const WITH_BUMP: Levels = Levels::new(1, 2);
 /// The advice for the one case in which the default bump is too small. A backup does not show that case.
 const SECOND_RESTORE: &str = "if clients have used another restore or a rescue since this backup was saved, restore \
     all members again before you start them, into empty directories, with a larger bump: --bump-revision=2000000000 \
-    after one of those, and a billion more for each further one\n";
+    after one bump of a billion, and a billion more for each further one. An import on top of etcdutl's bump counts \
+    as two. Some clients fail at revisions above 2147483647\n";
 
 /// Bootstraps one member of a new cluster from a backup.
 ///

@@ -2,8 +2,7 @@
 
 use std::{path::Path, process::ExitCode};
 
-use oarlock_etcd_config::RepairFlags;
-use oarlock_etcd_config::print_stderr;
+use oarlock_etcd_config::{RepairFlags, print_stderr, wal_dir};
 use oarlock_raftnode::storage::SnapshotHead;
 use oarlock_wal::{
     EntryId, Options, SnapshotMark,
@@ -35,7 +34,10 @@ const NO_REMEDY_HELP: &str = "keep the directory for inspection; if this member 
 /// (74).
 pub(crate) fn repair(flags: &RepairFlags) -> Result<ExitCode, Failure> {
     let LogDirs { log: dir, snapshots } = LogDirs::of_finished(&flags.location)?;
-    let plan = plan(&dir, &snapshots)?;
+    // A log outside of a node's directory may be a program's own, which keeps its snapshots anywhere.
+    let is_of_node = dir.ends_with("wal") || matches!(wal_dir::owner(&dir), Ok(Some(_)));
+    let has_snapshots = is_of_node || snapshots.is_dir();
+    let plan = plan(&dir, &snapshots, has_snapshots)?;
     if flags.json {
         print_json(&plan)?;
     } else {
@@ -87,12 +89,14 @@ fn apply(plan: &Plan, flags: &RepairFlags) -> Result<(), Failure> {
 }
 
 /// Plans a repair that keeps what the intact snapshots hold, and relies on no other (W14).
-fn plan(dir: &Path, snapshots: &Path) -> Result<Plan, Failure> {
+fn plan(dir: &Path, snapshots: &Path, has_snapshots: bool) -> Result<Plan, Failure> {
     let unchecked = Options::new().plan_repair(dir).map_err(|error| fault::log(&error, dir))?;
     if unchecked.remedy == Remedy::Nothing {
         // This plan promises a start, which needs the snapshot too.
-        let found = Options::new().examine(dir, Some(snapshots), |_| {});
-        check_snapshot(&found.map_err(|error| fault::log(&error, dir))?, snapshots)?;
+        if has_snapshots {
+            let found = Options::new().examine(dir, Some(snapshots), |_| {});
+            check_snapshot(&found.map_err(|error| fault::log(&error, dir))?, snapshots)?;
+        }
         return Ok(unchecked);
     }
 
