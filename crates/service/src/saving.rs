@@ -2,13 +2,18 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use oarlock_raftnode::error::WaitError;
 use oarlock_raftnode::{Backup, SnapshotView};
 
 use crate::view::{BACKUP_ACCEPTS_CHANGE, UNFAITHFUL_CLONE};
 use crate::{Call, Error, Node, Service, backup};
+
+/// The pauses before a snapshot that accepts a change is tried again. A failure may be that of a snapshot which had
+/// begun before. On a full disk, each attempt of the log to make a segment also holds the last blocks for a moment.
+const RETRY_PAUSES: [Duration; 3] =
+    [Duration::ZERO, Duration::from_millis(50), Duration::from_millis(200)];
 
 impl<S: Service> Node<S> {
     /// Writes the state to a file, including every command that was answered before this call. The file is replaced as
@@ -40,10 +45,14 @@ impl<S: Service> Node<S> {
 
             let accepting = &node.shared().clone_check.accepting_callers;
             accepting.fetch_add(1, SeqCst);
-            // The first failure may be that of a snapshot which had begun before.
-            let taken = take().or_else(|error| {
-                if error == WaitError::SnapshotFailed { take() } else { Err(error) }
-            });
+            let mut taken = take();
+            for pause in RETRY_PAUSES {
+                if taken != Err(WaitError::SnapshotFailed) {
+                    break;
+                }
+                std::thread::sleep(pause);
+                taken = take();
+            }
             accepting.fetch_sub(1, SeqCst);
             taken.map(drop).map_err(|error| node.or_end(Error::Wait(error)))
         })
