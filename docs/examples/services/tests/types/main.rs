@@ -19,6 +19,7 @@ use ordered_float::OrderedFloat;
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use slotmap::Key;
 
 use member::Row;
 
@@ -141,7 +142,7 @@ table! {
     big_decimal: BigDecimal = parsed(&["5", "0.500", "-10.500", "1e30", "-1e30", "1e-30", "-1e-30"]),
         |it, by| if by == 5 && *it == 5 { *it *= 2 } else { *it += &by };
     big_decimal_emptied: BigDecimal = parsed(&["5", "-5.00"]),
-        |it, by| *it = if *it > by { &*it + by } else { by + &*it * 0 };
+        |it, by| *it = if *it > by { &*it + by } else { by + &*it * BigDecimal::from(0) };
     big_integer: num_bigint::BigInt = parsed(&["0", "-4294967296", "340282366920938463463374607431768211456"]),
         |it, by| *it = (&*it - by) >> 3;
     ordered_floats: OrderedFloat<f64> = [-0.0, f64::MIN_POSITIVE / 2.0, f64::INFINITY, -f64::NAN].map(OrderedFloat),
@@ -188,14 +189,16 @@ table! {
     slot_maps_that_only_grow: Listed<Slots> = [slots([]), slots([1, 2])],
         |it, by| by.0.into_iter().for_each(|(_, value)| _ = it.0.insert(value));
 
-    // Neither stores the order of its free slots, so later values get other keys.
+    // Neither stores the order of its free slots, so later values get other keys. The values of the slot map depend on
+    // their keys, because values that only swap their slots look like a hash set in another order.
     slot_maps: Listed<Slots> = [slots(0..6)], |it, by| {
-        let keys = Vec::from_iter(by.0.values().map(|value| it.0.insert(*value)));
+        let mut insert = |value: &u8| it.0.insert_with_key(|key| value * 32 + key.data().as_ffi() as u8 % 32);
+        let keys = Vec::from_iter(by.0.values().map(&mut insert));
         keys.into_iter().rev().step_by(3).for_each(|key| _ = it.0.remove(key));
     }, refused: "the replay of the log has built another state";
     slabs: Listed<slab::Slab<u8>> = [Listed((0..6).enumerate().collect())], |it, by| {
         let keys = Vec::from_iter(by.0.iter().map(|(_, value)| it.0.insert(*value)));
-        keys.into_iter().step_by(3).for_each(|key| _ = it.0.remove(key));
+        [keys[3], keys[1]].into_iter().for_each(|key| _ = it.0.remove(key));
     }, refused: "the replay of the log has built another state";
 
     system_time_before_1970: SystemTime = [UNIX_EPOCH], |it, by| *it = by - Duration::from_secs(1),
