@@ -572,6 +572,7 @@ fn no_snapshot_is_taken_of_a_state_that_is_still_to_be_restored() {
     lone.queue.snapshot(Box::new(Written(sender)));
     let gone = written.recv_timeout(WAIT_TIMEOUT);
     assert_eq!(gone, Err(RecvTimeoutError::Disconnected), "an empty state was written");
+    Seen::default().take_to(&mut lone, 3); // a stop would end the restore with an error (O46)
     let disk = stop(lone);
 
     let mut anew = start(config(), disk, 0);
