@@ -312,7 +312,9 @@ fn many_deadlines_at_once_do_not_stop_the_node_thread() {
 
 #[test]
 fn a_restore_that_hangs_is_reported() {
-    let cluster = TestCluster::new(3, config().snapshot_count(1).snapshot_catchup_entries(0));
+    // A follower that starts late gets a first snapshot, after which the leader would keep its log for it (O39).
+    let config = config().snapshot_count(1).snapshot_catchup_entries(0).restore_log_bytes(0);
+    let cluster = TestCluster::new(3, config);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let _gate = cluster.nodes[&follower].journal.gate.lock();
     cluster.handle(follower).pause();
