@@ -4,19 +4,23 @@ use std::path::Path;
 
 use bytes::Bytes;
 use oarlock_bench_harness::report::{Row, Unit};
-use oarlock_bench_harness::turns::{summary, take_turns};
+use oarlock_bench_harness::turns::{Turn, summary, take_turns};
 use oarlock_bench_harness::work::Work;
 use oarlock_bench_harness::{Error, Result};
 use oarlock_raftnode::Config;
 use oarlock_service::{Node, Service};
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Runtime;
 
 use super::LEN;
 use crate::nodes::{Nodes, WAIT_TIMEOUT, founders};
-use crate::tasks::{Tasks, Writer, runtime};
+use crate::tasks::{Arrivals, Tasks, Writer, runtime};
 
 const RAFTNODE: &str = "oarlock-raftnode";
 pub(super) const SERVICE: &str = "oarlock-service";
+
+/// Writes in a second.
+const RANDOM_RATE: u32 = 5000;
 
 pub(super) const TYPED: Work = Work {
     name: "service",
@@ -27,17 +31,41 @@ pub(super) const TYPED: Work = Work {
         let services = start(&setting.dir.join(SERVICE))?;
         let (node, service) = (&nodes.nodes[nodes.leader()?], leader(&services)?);
         let (runtime, data) = (runtime("callers", 1)?, Bytes::from(vec![b'x'; LEN]));
-        let tasks = Tasks { runtime: &runtime, callers: 64, writes: 32, data };
-        let mut contenders = [tasks.turn(node), tasks.turn(service)];
-        let samples = take_turns(&mut contenders, setting.args.longer(1000))?;
-        let mut row = Row::new(TYPED.name, "64 at once", Unit::PerSecond);
-        row.cell(RAFTNODE, summary(&samples[0]));
-        row.cell(SERVICE, summary(&samples[1]));
-        row.ratio("speed vs raftnode", &samples[0], &samples[1]);
-        report.rows.push(row);
-        Ok(())
+        let mut compare =
+            |case: String, unit, mut contenders: [Turn<'_, Error>; 2]| -> Result<()> {
+                let samples = take_turns(&mut contenders, setting.args.longer(1000))?;
+                let mut row = Row::new(TYPED.name, case, unit);
+                row.cell(RAFTNODE, summary(&samples[0]));
+                row.cell(SERVICE, summary(&samples[1]));
+                row.ratio("speed vs raftnode", &samples[0], &samples[1]);
+                report.rows.push(row);
+                Ok(())
+            };
+
+        for callers in [1, 64] {
+            let tasks = Tasks { runtime: &runtime, callers, writes: 32, data: data.clone() };
+            let turns = [tasks.turn(node), tasks.turn(service)];
+            compare(format!("{callers} at once"), Unit::PerSecond, turns)?;
+        }
+
+        let turns = [at_random(&runtime, &data, node), at_random(&runtime, &data, service)];
+        compare(format!("median at {RANDOM_RATE}/s"), Unit::Microseconds, turns)
     },
 };
+
+/// A turn whose sample is the median time of writes that arrive at random. Each round has other arrivals.
+fn at_random<'a>(
+    runtime: &'a Runtime,
+    data: &'a Bytes,
+    writer: &'a impl Writer,
+) -> Turn<'a, Error> {
+    Box::new(move |samples| {
+        let (seed, data) = (samples.len() as u64, data.clone());
+        let arrivals = Arrivals { runtime, per_second: RANDOM_RATE, writes: 500, seed, data };
+        samples.push(summary(&arrivals.run(writer)?).p50);
+        Ok(())
+    })
+}
 
 /// Counts the applied commands.
 #[derive(Clone, Default, Serialize, Deserialize)]
