@@ -33,6 +33,7 @@ mod repair;
 mod rescue;
 mod restored;
 mod spelling;
+mod survivors;
 mod waits;
 
 mod handler;
