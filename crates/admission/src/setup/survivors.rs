@@ -355,8 +355,11 @@ mod tests {
             Members { cluster: cluster.into(), outgoing: Vec::new() }
         };
         let [a, b, c] = ["http://a:1", "http://b:1", "http://c:1"];
-        let (alone, other, all) = (cluster(&[a]), cluster(&[c]), cluster(&[a, b, c]));
+        let alone = cluster(&[a]);
+        let other = cluster(&[c]);
+        let all = cluster(&[a, b, c]);
         let own = all.cluster.member_by_peer_url(a).expect("listed").id;
+
         let mut survivors = Survivors::default();
         assert!(survivors.can_go_on_with(own, [&alone, &alone]));
         assert!(!survivors.can_go_on_with(own, [&alone, &all]), "it would commit the additions");
