@@ -77,7 +77,6 @@ mod lsn;
 pub use lsn::{Lsn, SegmentId};
 
 mod maintain;
-pub use maintain::Maintainer;
 
 mod mmap;
 

@@ -19,7 +19,7 @@ use crate::stats::Counters;
 use crate::{Batch, Entry, EntryRef, Error, HardState, Lsn, Observer, SnapshotMark, Stats, read};
 
 pub(crate) mod thread;
-use thread::{SharedThread, Thread};
+use thread::Thread;
 
 mod wakeup;
 use wakeup::Wakeup;
@@ -95,7 +95,7 @@ pub(crate) struct Inner {
     pub(crate) observer: Option<Arc<dyn Observer>>,
     /// Notified when the maintainer has work: a segment was begun, or it is to end.
     pub(crate) wakeup: Wakeup,
-    thread: Mutex<SharedThread>,
+    thread: Mutex<Option<Thread>>,
     /// Segments that have left the log, and whose files are still there; oldest first. The lock is held while files are
     /// removed, so that concurrent releases also remove the oldest first.
     pub(crate) released: Mutex<VecDeque<Arc<Segment>>>,
@@ -151,7 +151,7 @@ impl Wal {
 
         let inner = Arc::new(inner);
         if let Some(thread) = thread {
-            inner.share_thread(|| Ok(thread))?;
+            inner.start_thread(thread);
         }
         Ok(Self { _closer: Arc::new(Closer(inner.clone())), inner, may_map: true })
     }
@@ -742,7 +742,7 @@ impl Inner {
     fn close(&self) -> Result<(), Error> {
         self.check_process()?;
         self.pool.stop_filling();
-        self.end_thread(&mut self.thread.lock());
+        self.end_thread();
 
         // Waits for maintenance, releases and a concurrent `close`, and excludes later ones.
         let alone = self.maintenance.write();

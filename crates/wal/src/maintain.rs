@@ -8,7 +8,6 @@ use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crate::index::Sealed;
@@ -166,35 +165,6 @@ const BUSY_MARK_PERIOD: Duration = Duration::from_millis(500);
 
 /// The bytes of files that a maintainer removes each time that it wakes.
 const RELEASE_STEP: u64 = 64 << 20;
-
-/// Keeps a log's [maintenance thread](crate::Options::maintainer) running, for a log that was opened without it.
-///
-/// A log has at most one such thread, which all its maintainers share. Dropping the last one stops the thread and waits
-/// for it, unless the log has started the thread itself. A maintainer does not keep the log open.
-#[derive(Debug)]
-#[must_use = "dropping the maintainer may stop the thread: keep it in a named variable"]
-pub struct Maintainer {
-    log: Weak<Inner>,
-}
-
-impl Maintainer {
-    /// Starts the thread, unless it runs already or the log is closed.
-    ///
-    /// # Errors
-    /// [`Error::Io`] if the operating system cannot start a thread.
-    pub fn spawn(log: &Wal) -> Result<Self, Error> {
-        log.inner.share_thread(|| spawn_thread(&log.inner.pool.layout.dir))?;
-        Ok(Self { log: Arc::downgrade(&log.inner) })
-    }
-}
-
-impl Drop for Maintainer {
-    fn drop(&mut self) {
-        if let Some(log) = self.log.upgrade() {
-            log.unshare_thread();
-        }
-    }
-}
 
 /// Starts the thread for the log in `dir`.
 pub(crate) fn spawn_thread(dir: &Path) -> Result<Thread, Error> {

@@ -20,13 +20,6 @@ pub(crate) struct Thread {
     handle: Option<JoinHandle<()>>,
 }
 
-/// The thread of a log, and how many owners want it: the log itself, and each `Maintainer`.
-#[derive(Debug, Default)]
-pub(crate) struct SharedThread {
-    thread: Option<Thread>,
-    owners: usize,
-}
-
 impl Thread {
     /// `run` gets the log, and a function that tells whether to go on.
     pub(crate) fn spawn(dir: &Path, run: fn(&Inner, &dyn Fn() -> bool)) -> Result<Self, Error> {
@@ -52,39 +45,19 @@ impl Drop for Thread {
 }
 
 impl Inner {
-    /// Adds an owner of the thread. Calls `spawn` unless the log has a thread, or is being closed.
-    pub(crate) fn share_thread(
-        self: &Arc<Self>,
-        spawn: impl FnOnce() -> Result<Thread, Error>,
-    ) -> Result<(), Error> {
-        self.check_process()?;
-        let mut shared = self.thread.lock();
-        if shared.thread.is_none() && !self.pool.is_closing() {
-            if let Some(sender) = &shared.thread.insert(spawn()?).sender {
-                let _ = sender.send(Arc::clone(self)); // the thread waits for it
-            }
-            self.release_limit.store(RELEASE_LIMIT, Ordering::Relaxed);
+    /// Passes this new log to the thread that waits for it.
+    pub(super) fn start_thread(self: &Arc<Self>, thread: Thread) {
+        self.release_limit.store(RELEASE_LIMIT, Ordering::Relaxed);
+        if let Some(sender) = &thread.sender {
+            let _ = sender.send(Arc::clone(self)); // the thread waits for it
         }
-        shared.owners += 1;
-        Ok(())
+        *self.thread.lock() = Some(thread);
     }
 
-    /// Removes an owner of the thread, and ends the thread with the last one.
-    pub(crate) fn unshare_thread(&self) {
-        if self.check_process().is_err() {
-            return;
-        }
-
-        let mut shared = self.thread.lock();
-        shared.owners -= 1;
-        if shared.owners == 0 {
-            self.end_thread(&mut shared);
-        }
-    }
-
-    /// Returns when the thread has ended. The caller keeps the lock meanwhile, so that no second thread starts.
-    pub(super) fn end_thread(&self, shared: &mut SharedThread) {
-        let Some(mut thread) = shared.thread.take() else { return };
+    /// Returns when the thread has ended, also if another caller ends it.
+    pub(crate) fn end_thread(&self) {
+        let mut running = self.thread.lock();
+        let Some(mut thread) = running.take() else { return };
         self.release_limit.store(u64::MAX, Ordering::Relaxed);
         thread.sender = None;
         self.wakeup.notify();

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use std::sync::Arc;
+
 use super::*;
 use crate::log::thread::RELEASE_LIMIT;
 use crate::{Batch, Entry, Options, SnapshotMark};
@@ -48,8 +50,7 @@ fn reopened_first_index(dir: &Path) -> u64 {
 #[test]
 fn a_roll_wakes_the_maintainer() {
     let dir = tempfile::tempdir().expect("a directory");
-    let log = options().create(dir.path(), b"").expect("created");
-    let _maintainer = Maintainer::spawn(&log).expect("a thread");
+    let log = options().maintainer(true).create(dir.path(), b"").expect("created");
     let (inner, mut seen) = (Arc::clone(&log.inner), 0);
     inner.wakeup.wait(&mut seen, Duration::ZERO);
     // This thread waits beside the maintainer, and has no regular check.
@@ -66,8 +67,7 @@ fn a_roll_wakes_the_maintainer() {
 #[test]
 fn a_long_release_is_finished_by_the_maintainer_the_next_release_or_the_close() {
     let dir = tempfile::tempdir().expect("a directory");
-    let log = options().create(dir.path(), b"").expect("created");
-    let maintainer = Maintainer::spawn(&log).expect("a thread");
+    let log = options().maintainer(true).create(dir.path(), b"").expect("created");
     assert_eq!(log.inner.release_limit.load(Ordering::Relaxed), RELEASE_LIMIT);
     limit_releases(&log);
     append(&log, 1, 50);
@@ -77,7 +77,7 @@ fn a_long_release_is_finished_by_the_maintainer_the_next_release_or_the_close() 
         assert!(Instant::now() < deadline, "the maintainer does not remove the files");
         std::thread::sleep(IDLE_CHECK_PERIOD);
     }
-    drop(maintainer);
+    log.inner.end_thread();
     let unlimited = log.inner.release_limit.load(Ordering::Relaxed);
 
     limit_releases(&log);

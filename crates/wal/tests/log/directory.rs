@@ -7,7 +7,7 @@ use std::{env, fs, process, thread};
 
 use oarlock_ports::wait_until;
 use oarlock_wal::snapshot::SnapshotStore;
-use oarlock_wal::{Batch, Error, Maintainer, Options, RealVfs, SnapshotMark, Vfs, Wal};
+use oarlock_wal::{Batch, Error, Options, RealVfs, SnapshotMark, Vfs, Wal};
 
 use crate::util::{SEGMENT_SIZE, all_entries, append, full_segment, small_entries};
 
@@ -110,9 +110,8 @@ fn a_log_whose_files_lost_their_names_stops_acknowledging() {
 #[test]
 fn a_maintainer_notices_that_the_directory_of_an_idle_log_is_gone() {
     let top = tempfile::tempdir().expect("tempdir");
-    let log = options().create(top.path().join("wal"), b"").expect("creates");
+    let log = options().maintainer(true).create(top.path().join("wal"), b"").expect("creates");
     log.prepare().expect("prepares");
-    let _maintainer = Maintainer::spawn(&log).expect("a thread");
     fs::remove_dir_all(top.path().join("wal")).expect("removes");
 
     wait_until("the log to refuse writes", || {
@@ -179,7 +178,6 @@ fn dropping_the_last_handle_frees_the_log_at_once() {
     for _ in 0..5 {
         let dir = tempfile::tempdir().expect("tempdir");
         let log = Options::new().create(&dir, b"").expect("creates");
-        let _maintainer = Maintainer::spawn(&log).expect("a thread");
         drop(log.clone());
         append(&log, &Batch::of(&small_entries(1..=2, 1)));
         assert_matches!(Options::new().open(&dir), Err(Error::Locked { .. }));

@@ -10,10 +10,10 @@ use std::{env, fs, thread};
 
 use oarlock_ports::poll;
 use oarlock_wal::testing::SimDisk;
-use oarlock_wal::{Error, Maintainer, Options};
+use oarlock_wal::{Batch, Error, Options};
 
 use crate::confined::in_child;
-use crate::util::{DIR, FRAMES_START, SEGMENT_SIZE, options, reopen};
+use crate::util::{DIR, FRAMES_START, SEGMENT_SIZE, append, options, reopen, small_entries};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -64,14 +64,11 @@ fn a_log_has_one_thread_until_it_is_closed_or_dropped() {
         let log = on_real_disk().create(&dir, b"").expect("creates");
         assert_threads(others + 1);
 
-        let maintainers = [(); 2].map(|()| Maintainer::spawn(&log).expect("shares"));
-        assert_threads(others + 1);
-        drop((maintainers, log.clone()));
+        drop(log.clone());
         assert_threads(others + 1);
 
-        let (clone, _kept) = (log.clone(), Maintainer::spawn(&log).expect("shares"));
+        let _clone = log.clone();
         log.close().expect("closes");
-        let _late = Maintainer::spawn(&clone).expect("does nothing");
         assert_threads(others);
 
         let log = on_real_disk().open(&dir).expect("opens");
@@ -90,17 +87,9 @@ fn a_log_has_one_thread_until_it_is_closed_or_dropped() {
 fn a_log_that_is_simulated_or_told_so_has_a_thread_only_on_request() {
     alone(|| {
         let (dir, others) = (tempfile::tempdir().expect("tempdir"), threads());
-        let simulated = options(&SimDisk::new()).create(DIR, b"").expect("creates");
-        let told = on_real_disk().maintainer(false).create(&dir, b"").expect("creates");
+        let _simulated = options(&SimDisk::new()).create(DIR, b"").expect("creates");
+        let _told = on_real_disk().maintainer(false).create(&dir, b"").expect("creates");
         assert_threads(others);
-
-        for log in [&simulated, &told, &told] {
-            let [first, second] = [(); 2].map(|()| Maintainer::spawn(log).expect("starts"));
-            drop(first);
-            assert_threads(others + 1);
-            drop(second);
-            assert_threads(others);
-        }
 
         let asked = Options::new().maintainer(true).vfs(Arc::new(SimDisk::new()));
         let _log = asked.segment_size(SEGMENT_SIZE).create(DIR, b"").expect("creates");
@@ -111,10 +100,11 @@ fn a_log_that_is_simulated_or_told_so_has_a_thread_only_on_request() {
 #[test]
 fn the_lock_is_held_until_the_thread_has_ended() {
     let disk = SimDisk::new();
-    let log = options(&disk).create(DIR, b"").expect("creates");
+    let log = options(&disk).maintainer(true).create(DIR, b"").expect("creates");
+    poll(TIMEOUT, || (log.stats().segments == 3).then_some(())).expect("two segments ahead");
+    append(&log, &Batch::of(&small_entries(1..=3, 1)));
     let held = disk.hold_syncs();
-    let _maintainer = Maintainer::spawn(&log).expect("starts");
-    assert!(held.wait_for(1, TIMEOUT), "the thread syncs a new segment");
+    assert!(held.wait_for(1, TIMEOUT), "the thread syncs the mark of an idle log");
 
     let dropping = thread::spawn(move || drop(log));
     thread::sleep(Duration::from_millis(100)); // time enough to return too early
@@ -135,7 +125,6 @@ fn without_a_thread_no_log_is_created_or_left_locked() {
         assert_matches!(refused, Err(Error::Io { op: "start a thread for", .. }));
 
         let log = on_real_disk().maintainer(false).create(&dir, b"").expect("there is no log yet");
-        assert_matches!(Maintainer::spawn(&log), Err(Error::Io { .. }));
         log.close().expect("closes");
 
         assert_matches!(on_real_disk().open(&dir), Err(Error::Io { op: "start a thread for", .. }));

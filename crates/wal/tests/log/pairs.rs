@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use oarlock_wal::testing::{Fault, SimDisk, Unsynced};
-use oarlock_wal::{Batch, Error, Maintainer, SnapshotMark, Wal};
+use oarlock_wal::{Batch, Error, SnapshotMark, Wal};
 
 use crate::util::{DIR, append, options, reopen, sized_entries};
 
@@ -165,12 +165,13 @@ fn appends_reads_and_status_calls_wait_for_no_sync() {
 /// A follower appends commit indexes without a sync, and its last entries need their mark all the same.
 #[test]
 fn a_log_with_unsynced_bytes_is_marked() {
-    let scene = Scene::new();
-    scene.log.finish_segment().expect("finishes");
-    scene.log.prepare().expect("prepares");
-    let held = scene.disk.hold_syncs();
-    let _maintainer = Maintainer::spawn(&scene.log).expect("a thread");
-    let is_marking = held.wait_for(1, WAIT_TIMEOUT);
-    drop(held);
-    assert!(is_marking);
+    let disk = SimDisk::new();
+    let log = options(&disk).maintainer(true).create(DIR, b"").expect("creates");
+    let is_prepared = || (log.stats().segments == 3).then_some(());
+    oarlock_ports::poll(WAIT_TIMEOUT, is_prepared).expect("two segments ahead");
+
+    append(&log, &Batch::of(&sized_entries([1], 1, 100)));
+    let _ = log.append(&Batch::of(&sized_entries([2], 1, 100))).expect("appends");
+    let is_marking = oarlock_ports::poll(WAIT_TIMEOUT, || (log.stats().marks > 0).then_some(()));
+    assert!(is_marking.is_some());
 }

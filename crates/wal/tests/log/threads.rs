@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use oarlock_ports::wait_until;
 use oarlock_wal::testing::{Event, Fault, Op, SimDisk, Unsynced};
 use oarlock_wal::vfs::{Access, File, Lock};
-use oarlock_wal::{Batch, Entry, Error, Maintainer, Observer, SnapshotMark, Vfs, Wal};
+use oarlock_wal::{Batch, Entry, Error, Observer, SnapshotMark, Vfs, Wal};
 
 use crate::util::{
     DIR, all_entries, append, full_segment, options, reopen, sized_entries, small_entries,
@@ -171,8 +171,7 @@ fn a_failed_sync_wakes_every_waiter() {
 #[test]
 fn writers_and_readers_do_not_disturb_each_other() {
     let disk = SimDisk::new();
-    let log = options(&disk).create(DIR, b"").expect("creates");
-    let _maintainer = Maintainer::spawn(&log).expect("starts");
+    let log = options(&disk).maintainer(true).create(DIR, b"").expect("creates");
 
     thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -206,8 +205,7 @@ fn writers_and_readers_do_not_disturb_each_other() {
 #[test]
 fn a_maintainer_prepares_marks_when_idle_and_ends_with_its_owner() {
     let disk = SimDisk::new();
-    let log = options(&disk).create(DIR, b"").expect("creates");
-    let maintainer = Maintainer::spawn(&log).expect("starts");
+    let log = options(&disk).maintainer(true).create(DIR, b"").expect("creates");
     wait_until("two segments ahead", || log.stats().segments == 3);
     append(&log, &Batch::of(&small_entries(1..=3, 1)));
     wait_until("the idle mark", || log.stats().marks == 1);
@@ -217,17 +215,8 @@ fn a_maintainer_prepares_marks_when_idle_and_ends_with_its_owner() {
     wait_until("the marks of both segments", || log.stats().marks >= 3);
     assert_eq!(log.stats().foreground_rolls, 0, "a segment was ready");
 
-    drop(maintainer); // returns once the thread has ended
-    log.close().expect("closes");
-    let log = reopen(&disk).expect("opens");
-    let maintainer = Maintainer::spawn(&log).expect("starts");
-    drop(log); // the maintainer does not keep it open
-    wait_until("the lock", || match reopen(&disk) {
-        Ok(_) => true,
-        Err(Error::Locked { .. }) => false,
-        Err(other) => panic!("{other}"),
-    });
-    drop(maintainer);
+    drop(log); // the thread does not keep it open
+    reopen(&disk).expect("the lock is free");
 }
 
 /// Without such marks, only later frames would prove that the batches since the last pause were durable (W3).
@@ -235,8 +224,7 @@ fn a_maintainer_prepares_marks_when_idle_and_ends_with_its_owner() {
 fn a_maintainer_marks_a_log_that_is_never_idle() {
     let disk = SimDisk::new();
     let large = options(&disk).segment_size(4 << 20); // a roll would be marked in its own right
-    let log = large.create(DIR, b"").expect("creates");
-    let _maintainer = Maintainer::spawn(&log).expect("a thread");
+    let log = large.maintainer(true).create(DIR, b"").expect("creates");
     let mut index = 0;
     let deadline = Instant::now() + TIMEOUT;
     while log.stats().marks == 0 {
@@ -293,8 +281,7 @@ fn closing_waits_for_a_preparation() {
 #[test]
 fn the_maintainer_prepares_segments_after_each_roll() {
     let disk = SimDisk::new();
-    let log = options(&disk).create(DIR, b"").expect("creates");
-    let _maintainer = Maintainer::spawn(&log).expect("starts");
+    let log = options(&disk).maintainer(true).create(DIR, b"").expect("creates");
     let mut index = 1;
     while log.stats().rolls < 40 {
         wait_until("two segments ahead", || log.stats().segments >= log.stats().rolls + 3);
@@ -307,9 +294,8 @@ fn the_maintainer_prepares_segments_after_each_roll() {
 #[test]
 fn a_maintainer_goes_on_when_a_segment_could_not_be_prepared() {
     let disk = SimDisk::new();
-    let log = options(&disk).create(DIR, b"").expect("creates");
+    let log = options(&disk).maintainer(true).create(DIR, b"").expect("creates");
     disk.fail_from(Op::Create, 1, Fault::Io);
-    let _maintainer = Maintainer::spawn(&log).expect("starts");
     let tries = disk.count(Op::Create) + 2;
     wait_until("a second try", || disk.count(Op::Create) > tries);
     disk.heal();

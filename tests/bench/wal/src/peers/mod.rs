@@ -104,7 +104,7 @@ impl Who {
         fs::create_dir_all(dir)?;
         let mut log: Box<dyn Log> = match self {
             Self::Baseline => Box::new(baseline::Baseline::create(dir)?),
-            Self::Oarlock => Box::new(Oarlock::create(dir, 64 << 20)?.grown()?.maintained()?),
+            Self::Oarlock => Box::new(Oarlock::maintained(dir)?),
             Self::RaftEngine => Box::new(raft_engine::Engine::open(dir)?),
             Self::RaftEngineTuned => Box::new(raft_engine::Engine::open_tuned(dir, bytes)?),
             Self::OkayWal => Box::new(okaywal::OkayWal::recycling(dir)?),

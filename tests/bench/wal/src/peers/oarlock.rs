@@ -6,15 +6,13 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use oarlock_wal::{Batch as WalBatch, Entry, Maintainer, Options, Wal};
+use oarlock_wal::{Batch as WalBatch, Entry, Options, Wal};
 
 use super::{Batch, Log, Shared};
 use crate::Result;
 
 pub(crate) struct Oarlock {
     log: Wal,
-    /// A thread that prepares segments while the caller appends; without it [`Log::settle`] does.
-    maintainer: Option<Maintainer>,
     staged: Vec<Entry>,
 }
 
@@ -27,11 +25,11 @@ impl Oarlock {
     /// A log whose segments grow up to `segment_size`.
     pub(crate) fn create(dir: &Path, segment_size: u64) -> Result<Self> {
         let log = options().segment_size(segment_size).create(dir.join("wal"), b"bench")?;
-        Ok(Self { log, maintainer: None, staged: Vec::new() })
+        Ok(Self { log, staged: Vec::new() })
     }
 
     pub(crate) fn open(dir: &Path) -> Result<Self> {
-        Ok(Self { log: options().open(dir.join("wal"))?, maintainer: None, staged: Vec::new() })
+        Ok(Self { log: options().open(dir.join("wal"))?, staged: Vec::new() })
     }
 
     /// Opens the log and checks every byte of it.
@@ -54,10 +52,10 @@ impl Oarlock {
         Ok(self)
     }
 
-    /// Has a thread do the maintenance from now on.
-    pub(crate) fn maintained(mut self) -> Result<Self> {
-        self.maintainer = Some(Maintainer::spawn(&self.log)?);
-        Ok(self)
+    /// A [grown](Self::grown) log whose thread prepares segments while the caller appends.
+    pub(crate) fn maintained(dir: &Path) -> Result<Self> {
+        let log = Options::new().segment_size(64 << 20).create(dir.join("wal"), b"bench")?;
+        Self { log, staged: Vec::new() }.grown()
     }
 }
 
@@ -101,13 +99,12 @@ impl Log for Oarlock {
 pub(crate) struct SharedOarlock {
     log: Wal,
     next: Mutex<u64>,
-    _maintainer: Maintainer,
 }
 
 impl SharedOarlock {
     pub(super) fn create(dir: &Path) -> Result<Self> {
-        let Oarlock { log, .. } = Oarlock::create(dir, 64 << 20)?.grown()?;
-        Ok(Self { _maintainer: Maintainer::spawn(&log)?, log, next: Mutex::new(1) })
+        let Oarlock { log, .. } = Oarlock::maintained(dir)?;
+        Ok(Self { log, next: Mutex::new(1) })
     }
 }
 
