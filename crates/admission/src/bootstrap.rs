@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use oarlock_core::bootstrap::{Admission, Answer, Decision, Unwelcome, has_run};
+use crate::{Admission, Answer, Decision, has_run};
+use oarlock_core::bootstrap::Unwelcome;
 use oarlock_membership::{Cluster, Member, quorum, same_url, same_urls};
 use oarlock_transport::PeerInfo;
 

@@ -3,13 +3,11 @@
 //! An empty directory cannot tell that an earlier one was lost. A member that bootstraps a second time would vote again
 //! where it has voted before, or acknowledge writes that its cluster never gets. Only its peers know.
 
+use oarlock_core::SnapshotView;
+use oarlock_core::bootstrap::{BootError, Recovered, Unwelcome, cluster_of_backup};
 use oarlock_membership::{Cluster, Member};
 
-use super::backup::cluster_of_backup;
-use super::objections::{RunningMember, has_run};
-use super::{BootError, Recovered};
-use crate::SnapshotView;
-use crate::error::Unwelcome;
+use crate::objections::{RunningMember, has_run};
 
 /// What a starting member has learned from one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,7 +86,7 @@ impl Admission {
         Self { peers, intent: Intent::Bootstrap(Founder::new(id, cluster)) }
     }
 
-    /// As [`bootstrap`](Self::bootstrap), before [`bootstrap_from_backup`](super::bootstrap_from_backup) with the same
+    /// As [`bootstrap`](Self::bootstrap), before [`bootstrap_from_backup`](oarlock_core::bootstrap::bootstrap_from_backup) with the same
     /// arguments. This writes `content` out once more, so its view has to begin at the first byte each time.
     ///
     /// # Errors
@@ -211,10 +209,8 @@ impl Founder {
             return Ok(None);
         }
         let missing = answers.iter().zip(peers).filter(|(answer, _)| !self.is_fellow(answer));
-        Ok(Some(Unwelcome::OtherCluster {
-            theirs,
-            missing: missing.flat_map(|(_, urls)| urls.clone()).collect(),
-        }))
+        let missing = missing.flat_map(|(_, urls)| urls.clone()).collect();
+        Ok(Some(Unwelcome::other_cluster(theirs, missing)))
     }
 
     /// Refuses this founder if `known` has removed it, has seen it run, or is another cluster that lists its address.

@@ -8,6 +8,15 @@ use oarlock_logstore::log_scope::macros as log;
 mod ask;
 pub use ask::{ask_all, ask_members_with, in_parallel};
 
+mod decision;
+pub use decision::{Admission, Answer, Decision};
+
+mod membership_check;
+pub use membership_check::{MemberIdentity, check_max_learners, check_membership};
+
+mod objections;
+pub use objections::{DerivedUrl, RunningMember, has_run, is_bootstrapped_by};
+
 mod fitness;
 pub use fitness::Fitness;
 

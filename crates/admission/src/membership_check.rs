@@ -1,8 +1,7 @@
 //! Individual checks that a member with data makes on the other members' answers.
 
+use oarlock_core::bootstrap::Unwelcome;
 use oarlock_membership::Cluster;
-
-use crate::error::Unwelcome;
 
 /// Checks whether all other members have another limit of learners. Members that cannot read library level 4 report
 /// their limit only in these answers.
@@ -41,7 +40,7 @@ impl<'a> MemberIdentity<'a> {
 /// others may belong to another cluster, or it may have been started with another member's data directory, or with a
 /// copy of one.
 ///
-/// The transport refuses these peers anyway ([`Status::links`](crate::Status::links) shows it). This check ends the
+/// The transport refuses these peers anyway ([`Status::links`](oarlock_core::Status::links) shows it). This check ends the
 /// member with a clear error, instead of letting it wait for ever. It trusts every answer. A node from `NodeBuilder`
 /// needs no such call: it queries its peers itself, and ignores outsiders while it has a majority.
 ///

@@ -8,20 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oarlock_core::Vitals;
+use oarlock_core::bootstrap::{Recovered, Unwelcome};
+use oarlock_core::driver::HistoryState;
 use oarlock_membership::{Cluster, Levels, cluster_id, member_id, quorum};
-use oarlock_wire::levels::LIBRARY;
-
-use super::Recovered;
-use crate::Vitals;
-use crate::error::{DirectoryVerdict, Unwelcome};
-use crate::log_view::HistoryState;
 
 /// The levels at which later versions of a program bootstrap the cluster that an earlier version bootstrapped at 0.0,
 /// as the server does (L11).
 const BOOTSTRAP_LEVELS: [Levels; 2] = [Levels::new(1, 0), Levels::new(1, 1)];
-
-/// The highest levels that [`is_bootstrapped_alone`] tries. Each pair of levels costs one hash.
-const MAX_BOOTSTRAP_LEVELS: Levels = Levels::new(LIBRARY, 255);
 
 /// Describes a founder whose program derives its peer URL, and so its ids, from the machine.
 #[derive(Clone, Debug)]
@@ -49,8 +43,7 @@ pub struct RunningMember {
     history: HistoryState,
     /// Whether it has known a leader since its start.
     has_leader: bool,
-    /// Whether it has bootstrapped its cluster alone, was not rescued, and had no later change of the members in its
-    /// log at its start.
+    /// Whether it was a [sole founder](Recovered::is_sole_founder) at its start.
     started_alone: bool,
 }
 
@@ -67,9 +60,7 @@ impl RunningMember {
             voters: voters.map(|voter| voter.id).collect(),
             history: recovered.history(),
             has_leader: false,
-            started_alone: recovered.rescue_epoch == 0
-                && recovered.changes.within(2, u64::MAX).next().is_none()
-                && is_bootstrapped_alone(recovered),
+            started_alone: recovered.is_sole_founder(),
         }
     }
 
@@ -178,7 +169,7 @@ impl RunningMember {
         if self.is_other_directory(known) {
             // A directory that has had a leader holds a history of its own, and may be the one with the real data.
             if self.has_published() {
-                return Some(Unwelcome::OtherHistory { id: self.id });
+                return Some(Unwelcome::other_history(self.id));
             }
             return Some(Unwelcome::AlreadyBootstrapped { id: self.id });
         }
@@ -190,7 +181,7 @@ impl RunningMember {
             .is_some_and(|(was, is)| was != is);
         let is_other =
             self.is_foreign(known) || is_peer_replaced || self.is_listed_as_removed(known);
-        is_other.then_some(Unwelcome::OtherHistory { id: self.id })
+        is_other.then_some(Unwelcome::other_history(self.id))
     }
 
     /// Checks the peers' answers, which are keyed by the id of the member that was asked. If this member may continue,
@@ -202,10 +193,7 @@ impl RunningMember {
         if let Some((&by, _)) =
             answers.iter().find(|(peer, known)| self.is_left_out_by(**peer, known))
         {
-            return Err(Unwelcome::DirectoryVerdict {
-                id: self.id,
-                verdict: DirectoryVerdict::LeftOut { by },
-            });
+            return Err(Unwelcome::left_out(self.id, by));
         }
         for known in answers.values() {
             self.check_answer(known)?;
@@ -322,8 +310,7 @@ impl RunningMember {
         let leads_alone =
             vitals.leader == self.id && self.cluster.voters().map(|voter| voter.id).eq([self.id]);
         if leads_alone && self.shares_history(known) && self.is_listed_as_removed(known) {
-            let verdict = DirectoryVerdict::Diverged { commit: vitals.commit };
-            return Err(Unwelcome::DirectoryVerdict { id: self.id, verdict });
+            return Err(Unwelcome::diverged(self.id, vitals.commit));
         }
         Ok(())
     }
@@ -342,7 +329,7 @@ impl RunningMember {
         let is_odd = self.is_sole_founder()
             || answers.iter().any(|known| self.expects_new_member(known, urls));
         if is_odd && answers.iter().all(|known| self.is_outside_of(known)) {
-            return Err(Unwelcome::NotJoined { theirs: first.id() });
+            return Err(Unwelcome::not_joined(first.id()));
         }
         Ok(())
     }
@@ -368,17 +355,6 @@ impl RunningMember {
 pub fn has_run(known: &Cluster, id: u64) -> bool {
     known.directory_id(id).is_some()
         || known.member(id).is_some_and(|member| !member.client_urls.is_empty())
-}
-
-/// Whether the cluster's id is derived from this member alone. The id also hashes the bootstrap levels, which no
-/// snapshot records; they are at most those of the log.
-fn is_bootstrapped_alone(recovered: &Recovered) -> bool {
-    let base = cluster_id([recovered.id]);
-    let highest = recovered.level_upgrades.in_log().lower(MAX_BOOTSTRAP_LEVELS);
-    (0..=highest.machine).any(|machine| {
-        (0..=highest.library)
-            .any(|library| id_at(base, Levels::new(library, machine)) == recovered.cluster.id())
-    })
 }
 
 /// Whether `cluster` is the id that a server gets which bootstraps alone as the member `founder`, in any release.

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::Answer;
 use bytes::Bytes;
-use oarlock_core::bootstrap::Answer;
 use oarlock_core::util::ids::random_id;
 use oarlock_membership::{Cluster, same_url};
 use oarlock_transport::{Identity, QUERY_MEMBERS, QueryError, TcpError};

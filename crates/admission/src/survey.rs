@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use crate::Admission;
 use oarlock_core::Config;
-use oarlock_core::bootstrap::{Admission, Unwelcome};
+use oarlock_core::bootstrap::Unwelcome;
 use oarlock_transport::{Identity, TcpError, TcpOptions, TcpTransport};
 
 use crate::ask::Asker;

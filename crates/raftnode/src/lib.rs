@@ -132,6 +132,9 @@ pub mod bootstrap {
     #[cfg(feature = "wal")]
     #[doc(hidden)]
     pub use oarlock_admission::setup::NoState;
+    pub use oarlock_admission::{Admission, Answer, Decision};
+    #[doc(hidden)]
+    pub use oarlock_admission::{MemberIdentity, check_membership};
     #[doc(hidden)]
     pub use oarlock_admission::{ReplayError, Replayed, replay, rescue_into_snapshot};
     pub use oarlock_admission::{Survey, SurveyError, ask_members_with};
@@ -142,15 +145,12 @@ pub mod bootstrap {
     #[doc(alias("restartAsStandaloneNode", "createConfigChangeEnts", "force_new_cluster"))]
     pub use oarlock_core::bootstrap::plan_standalone;
     pub use oarlock_core::bootstrap::{
-        Admission, Answer, BootError, BootState, Decision, DirectoryVerdict, Metadata,
-        MetadataError, Recovered, Remedy, Standalone, Unwelcome, boot_or_restart,
-        bootstrap_from_backup, bootstrap_from_state, forget_promises, is_initialised,
-        record_own_data,
+        BootError, BootState, DirectoryVerdict, Metadata, MetadataError, Recovered, Remedy,
+        Standalone, Unwelcome, boot_or_restart, bootstrap_from_backup, bootstrap_from_state,
+        forget_promises, is_initialised, record_own_data,
     };
     #[doc(hidden)]
-    pub use oarlock_core::bootstrap::{
-        MemberIdentity, bootstrap_as_admitted, check_membership, record_verdict, stored_verdict,
-    };
+    pub use oarlock_core::bootstrap::{bootstrap_as_admitted, record_verdict, stored_verdict};
 }
 
 /// What `oarlock-service` gives to [`NodeBuilder::for_service`].

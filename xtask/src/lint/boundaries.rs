@@ -43,7 +43,7 @@ const LAYERS: &[Layer] = &[
     layer("core", &["wire"]),
     layer("admission", &["core"]),
     layer("sessions", &["core"]),
-    layer("sim", &["core", "linearizability"]),
+    layer("sim", &["admission", "linearizability"]),
     Layer { brings: &["prometheus"], ..layer("raftnode", &["admission", "sessions", "sim"]) },
     layer("host-core", &["membership"]),
     layer("host", &["raftnode", "grouplog", "host-core"]),

@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
+use crate::{Admission, Answer, MemberIdentity, check_membership, has_run};
 use oarlock_core::SnapshotView;
-use oarlock_core::bootstrap::{
-    Admission, Answer, Boot, MemberIdentity, Recovered, Unwelcome, check_membership, has_run,
-};
+use oarlock_core::bootstrap::{Boot, Recovered, Unwelcome};
 use oarlock_membership::{Cluster, quorum};
 use oarlock_transport::Identity;
 

@@ -31,6 +31,8 @@ pub struct Intent {
     pub adoptable_levels: Vec<Levels>,
     /// The highest levels that the program reads, and may use.
     pub reads: Levels,
+    /// Whether the program is the server, whose flags the advice may name.
+    pub is_server: bool,
     /// The program's application, if it has a name.
     pub application: Option<Application>,
     /// The term in which a founder begins that is restored from a backup.
@@ -129,6 +131,7 @@ impl Intent {
             bootstrap_levels: Levels::ZERO,
             adoptable_levels: Vec::new(),
             reads,
+            is_server: false,
             application: None,
             restored_term: 1,
             awaits_all_founders: goal.may_join(),
@@ -153,11 +156,6 @@ impl Intent {
 
     pub(super) fn url(&self) -> String {
         self.urls.first().cloned().unwrap_or_default()
-    }
-
-    /// Whether the program is the server, whose flags the advice may name. Only that gives its members names.
-    pub(super) fn is_server(&self) -> bool {
-        self.name != self.url()
     }
 
     pub(super) fn is_own(&self, url: &str) -> bool {

@@ -3,8 +3,9 @@
 use std::fmt::Display;
 use std::ops::Not;
 
+use crate::has_run;
 use bytes::Bytes;
-use oarlock_core::bootstrap::{Boot, has_run};
+use oarlock_core::bootstrap::Boot;
 use oarlock_membership::{Cluster, JoinError, Levels, Member, match_peers};
 use oarlock_transport::{QUERY_MEMBERS, QueryError, Refusal};
 use serde::{Deserialize, Serialize};

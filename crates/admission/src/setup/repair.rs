@@ -6,7 +6,8 @@
 
 use std::cell::Cell;
 
-use oarlock_core::bootstrap::{has_run, inspect};
+use crate::has_run;
+use oarlock_core::bootstrap::inspect;
 use oarlock_logstore::{LogReader, LogStore, WalStoreError, WalView};
 use oarlock_membership::{Cluster, History, same_url};
 use serde::{Deserialize, Serialize};

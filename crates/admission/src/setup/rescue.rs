@@ -12,11 +12,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::RunningMember;
 use bytes::Bytes;
 use oarlock_core::StartError;
-use oarlock_core::bootstrap::{
-    DirectoryVerdict, RunningMember, Unwelcome, inspect, stored_verdict,
-};
+use oarlock_core::bootstrap::{DirectoryVerdict, Unwelcome, inspect, stored_verdict};
 use oarlock_core::util::ids::random_id;
 use oarlock_logstore::{LogReader, LogStore, WalStore};
 use oarlock_membership::{Cluster, Levels, UncommittedTail, same_url};

@@ -1,7 +1,8 @@
 //! Keeps a restored member from beginning to serve beside another history (M3).
 
+use crate::Answer;
 use bytes::Bytes;
-use oarlock_core::bootstrap::{Answer, Recovered};
+use oarlock_core::bootstrap::Recovered;
 use oarlock_core::util::ids::random_id;
 use oarlock_logstore::{LogStore, WalStore};
 use oarlock_membership::{Cluster, Member, quorum};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oarlock_core::bootstrap::Answer;
+use crate::Answer;
 use oarlock_membership::{Cluster, Member, quorum, same_url};
 use oarlock_transport::QueryError;
 use oarlock_wire::LogSummary;

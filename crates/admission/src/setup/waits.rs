@@ -1,6 +1,6 @@
 //! Says why no member admits a joiner, and what would help (M21). All functions here are pure.
 
-use oarlock_core::bootstrap::Answer;
+use crate::Answer;
 use oarlock_membership::{Cluster, quorum};
 
 use super::log_end::LogEnd;
@@ -95,7 +95,7 @@ pub(super) fn of_failure(error: &SetupError, intent: &Intent) -> Option<String> 
             "knows another directory at this URL, and does not replace it".into()
         }
         SetupError::NotInvited { .. } => {
-            let how = if intent.is_server() {
+            let how = if intent.is_server {
                 "etcdctl member add --learner"
             } else {
                 "`add_voter`, or `invite` of a service"
@@ -134,7 +134,7 @@ pub(super) fn advice(
              writes, so see what a repair of its log keeps (oarlock wal repair) before you rescue a survivor",
         ),
         (None, Applicant::Founder(_))
-            if intent.is_server() && !evidence.peers.iter().any(has_data) =>
+            if intent.is_server && !evidence.peers.iter().any(has_data) =>
         {
             Some(SILENT_FOUNDERS)
         }

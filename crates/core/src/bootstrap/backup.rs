@@ -73,7 +73,7 @@ pub fn bootstrap_from_backup(
     bootstrap_as_admitted(store, snapshots, id, cluster, content, None, TERM)
 }
 
-/// As [`bootstrap_from_backup`], for a founder whose [`Admission`](super::Admission) has written `content` out before,
+/// As [`bootstrap_from_backup`], for a founder whose `Admission` has written `content` out before,
 /// and has planned the cluster with the id `admitted`. Its first election follows `first_term`, which may differ
 /// between founders.
 ///
@@ -120,7 +120,7 @@ pub fn bootstrap_as_admitted(
 ///
 /// The fingerprint only has to notice content that changes between two writes, so a fast hash will do. A CRC will not:
 /// all contents that end with their own CRC have the same one.
-pub(super) fn cluster_of_backup(
+pub fn cluster_of_backup(
     founders: &Cluster,
     content: &mut dyn SnapshotView,
 ) -> Result<(Cluster, u64), BootError> {

@@ -16,16 +16,6 @@ pub use error::BootError;
 mod metadata;
 pub use metadata::{Metadata, MetadataError};
 
-mod admission;
-pub use admission::{Admission, Answer, Decision};
-
-mod membership_check;
-pub use membership_check::{MemberIdentity, check_max_learners, check_membership};
-
-mod objections;
-#[doc(hidden)]
-pub use objections::{DerivedUrl, RunningMember, has_run, is_bootstrapped_by};
-
 pub use crate::error::{DirectoryVerdict, Remedy, Unwelcome};
 
 mod checks;
@@ -46,7 +36,7 @@ pub use start::inspect;
 
 mod backup;
 #[doc(hidden)]
-pub use backup::bootstrap_as_admitted;
+pub use backup::{bootstrap_as_admitted, cluster_of_backup};
 pub use backup::{bootstrap_from_backup, bootstrap_from_state};
 
 mod standalone;
@@ -60,7 +50,7 @@ pub use standalone::{Standalone, plan_standalone};
 pub enum Boot {
     /// Bootstrap a cluster together with the other founders, which must all get the same list.
     ///
-    /// A founder that lost its log must not do this again. Ask the others first ([`Admission`]).
+    /// A founder that lost its log must not do this again. Ask the others first (`Admission`).
     ///
     /// The state machines begin empty. [`bootstrap_from_backup`] lets them begin with a content.
     New {

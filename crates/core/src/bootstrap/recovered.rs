@@ -6,17 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oarlock_logstore::{LogError, LogReader, LogState, LogStore, SnapshotId, SnapshotMark};
-use oarlock_membership::{Cluster, Levels, Member, RescueProof, StandalonePlan};
+use oarlock_membership::{Cluster, Levels, Member, RescueProof, StandalonePlan, cluster_id};
 use oarlock_transport::Identity;
-use oarlock_wire::levels::LevelUpgrades;
+use oarlock_wire::levels::{LIBRARY, LevelUpgrades};
 use oarlock_wire::{LogSummary, SnapshotHead, Window};
 use raft::eraftpb::HardState;
 
-use super::{Metadata, RunningMember, stored_metadata, write_metadata};
+use super::{Metadata, stored_metadata, write_metadata};
 #[cfg(doc)]
 use super::{MetadataError, forget_promises};
 use crate::log_view::{ConfChangeIndex, HistoryState, LoggedIds};
 use crate::{Config, LogView, StartError};
+
+/// The highest bootstrap levels that are tried for a cluster's id. Each pair of levels costs one hash.
+const MAX_BOOTSTRAP_LEVELS: Levels = Levels::new(LIBRARY, 255);
 
 /// The state from which a node starts. All of it is durable.
 ///
@@ -151,7 +154,20 @@ impl Recovered {
     /// Whether this member has bootstrapped an empty cluster alone, and has always been alone.
     #[must_use]
     pub fn is_sole_founder(&self) -> bool {
-        RunningMember::booted(self).is_sole_founder()
+        let is_alone = self.cluster.members().len() <= 1 && self.cluster.removed().is_empty();
+        let has_later_change = self.changes.within(2, u64::MAX).next().is_some();
+        is_alone && !has_later_change && self.rescue_epoch == 0 && self.is_bootstrapped_alone()
+    }
+
+    /// Whether the cluster's id is derived from this member alone. The id also hashes the bootstrap levels, which no
+    /// snapshot records; they are at most those of the log.
+    fn is_bootstrapped_alone(&self) -> bool {
+        let base = cluster_id([self.id]);
+        let is_own = |levels| Cluster::new(base).bootstrapped_at(levels).id() == self.cluster.id();
+        let highest = self.level_upgrades.in_log().lower(MAX_BOOTSTRAP_LEVELS);
+        (0..=highest.machine).any(|machine| {
+            (0..=highest.library).any(|library| is_own(Levels::new(library, machine)))
+        })
     }
 
     /// Whether this member was not rescued, and no other one is known to have been in its cluster, however that began.

@@ -141,6 +141,35 @@ pub enum Unwelcome {
     },
 }
 
+/// The constructors of the variants that may get more fields.
+#[doc(hidden)]
+impl Unwelcome {
+    #[must_use]
+    pub const fn other_cluster(theirs: u64, missing: Vec<String>) -> Self {
+        Self::OtherCluster { theirs, missing }
+    }
+
+    #[must_use]
+    pub const fn other_history(id: u64) -> Self {
+        Self::OtherHistory { id }
+    }
+
+    #[must_use]
+    pub const fn not_joined(theirs: u64) -> Self {
+        Self::NotJoined { theirs }
+    }
+
+    #[must_use]
+    pub const fn left_out(id: u64, by: u64) -> Self {
+        Self::DirectoryVerdict { id, verdict: DirectoryVerdict::LeftOut { by } }
+    }
+
+    #[must_use]
+    pub const fn diverged(id: u64, commit: u64) -> Self {
+        Self::DirectoryVerdict { id, verdict: DirectoryVerdict::Diverged { commit } }
+    }
+}
+
 impl Unwelcome {
     /// The operator's remedy for this error.
     #[must_use]

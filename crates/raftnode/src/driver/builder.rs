@@ -10,7 +10,8 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use oarlock_core::bootstrap::{DerivedUrl, Recovered, begin_restore, end_restore, record_own_data};
+use oarlock_admission::DerivedUrl;
+use oarlock_core::bootstrap::{Recovered, begin_restore, end_restore, record_own_data};
 use oarlock_core::driver::apply::{Applier, Machine, Step};
 use oarlock_core::driver::handshake;
 use oarlock_core::driver::publish::Attributes;

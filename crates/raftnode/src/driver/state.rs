@@ -18,7 +18,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use crossbeam_utils::CachePadded;
-use oarlock_core::bootstrap::{DerivedUrl, Recovered};
+use oarlock_admission::DerivedUrl;
+use oarlock_core::bootstrap::Recovered;
 use oarlock_core::driver::apply::Applier;
 use oarlock_core::driver::publish::Attributes;
 use oarlock_core::driver::{Counters, HistoryState, Subscribers, after};

@@ -29,6 +29,7 @@ pub(crate) fn of(config: &Config) -> Intent {
         bootstrap_levels: bootstrap::levels(config.max_levels),
         adoptable_levels: bootstrap::POSSIBLE.into(),
         reads: supported_levels(MAX_LEVEL).lower(config.max_levels),
+        is_server: true,
         application: None,
         restored_term: 1,
         awaits_all_founders: !config.bootstraps_with_majority,

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use oarlock_core::bootstrap::RunningMember;
-use oarlock_core::bootstrap::{Admission, Answer, Boot, Decision, Recovered, Unwelcome, boot};
+use oarlock_admission::RunningMember;
+use oarlock_admission::{Admission, Answer, Decision};
+use oarlock_core::bootstrap::{Boot, Recovered, Unwelcome, boot};
 use oarlock_core::driver::HistoryState;
 use oarlock_logstore::{MemSnapshots, MemStore};
 use oarlock_membership::{Change, Cluster, History};

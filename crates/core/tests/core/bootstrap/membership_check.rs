@@ -1,6 +1,7 @@
 //! The answers of other members decide whether a member may start or continue.
 
-use oarlock_core::bootstrap::{Admission, Answer, MemberIdentity, Unwelcome, check_membership};
+use oarlock_admission::{Admission, Answer, MemberIdentity, check_membership};
+use oarlock_core::bootstrap::Unwelcome;
 use oarlock_membership::{Change, Cluster, Member};
 
 fn three() -> (Cluster, u64, u64) {

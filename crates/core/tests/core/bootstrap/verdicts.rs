@@ -1,8 +1,8 @@
 //! Stored verdicts (M19), and the proof of a rescue (M14).
 
+use oarlock_admission::RunningMember;
 use oarlock_core::bootstrap::{
-    Boot, BootError, Metadata, Remedy, RunningMember, Standalone, Unwelcome, boot, record_verdict,
-    stored_verdict,
+    Boot, BootError, Metadata, Remedy, Standalone, Unwelcome, boot, record_verdict, stored_verdict,
 };
 use oarlock_logstore::{LogBatch, LogStore, MemSnapshots, MemStore};
 use oarlock_membership::{Cluster, History, RescueProof, UncommittedTail};

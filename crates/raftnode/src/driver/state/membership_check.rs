@@ -15,12 +15,13 @@ use std::{io, thread};
 
 use bytes::Bytes;
 use oarlock_admission::network::answer_timeout;
+use oarlock_admission::{
+    DerivedUrl, MemberIdentity, RunningMember, check_max_learners, check_membership,
+    is_bootstrapped_by,
+};
 use oarlock_admission::{Survey, ask_all, markers, warn_of_other_backup};
 use oarlock_core::StartError;
-use oarlock_core::bootstrap::{
-    DerivedUrl, MemberIdentity, Recovered, RunningMember, Unwelcome, check_max_learners,
-    check_membership, is_bootstrapped_by,
-};
+use oarlock_core::bootstrap::{Recovered, Unwelcome};
 use oarlock_membership::{Cluster, Member, same_url, same_urls};
 use oarlock_transport::{PeerInfo, QUERY_MEMBERS, QueryError};
 use parking_lot::Mutex;

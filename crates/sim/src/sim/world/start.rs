@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use oarlock_core::bootstrap::{self, Answer, Boot, is_initialised};
+use oarlock_admission::Answer;
+use oarlock_core::bootstrap::{Boot, is_initialised};
 use oarlock_core::util::random::Random;
 use oarlock_core::{StartError, StateMachine};
 use oarlock_logstore::WalOptions;
@@ -40,7 +41,7 @@ fn first_boot(how: &Boot, loss: Option<Loss>, answers: &[Cluster]) -> Result<Boo
         (Boot::New { id, cluster }, Some(_)) => {
             let is_known = answers.iter().any(|known| known.directory_id(*id).is_some());
             let answers: Vec<_> = answers.iter().cloned().map(Answer::Member).collect();
-            bootstrap::Admission::bootstrap(*id, cluster).decide(&answers)?;
+            oarlock_admission::Admission::bootstrap(*id, cluster).decide(&answers)?;
             Err(if is_known { StartRefusal::Overlooked } else { StartRefusal::Forgotten })
         }
         (Boot::Join { id, .. }, Some(_)) => {

@@ -5,9 +5,8 @@ use std::fmt::Display;
 use std::iter::successors;
 
 use oarlock_admission::setup::DataFault;
-use oarlock_core::bootstrap::{
-    DirectoryVerdict, MemberIdentity, RunningMember, Unwelcome, check_membership, record_verdict,
-};
+use oarlock_admission::{MemberIdentity, RunningMember, check_membership};
+use oarlock_core::bootstrap::{DirectoryVerdict, Unwelcome, record_verdict};
 use oarlock_membership::{Cluster, Member};
 
 use super::history::{Directory, History, Origin};

@@ -1,6 +1,6 @@
 //! A minority of the founders lose their directories while the cluster starts. No operator helps.
 
-use oarlock_core::bootstrap::has_run;
+use oarlock_admission::has_run;
 use oarlock_membership::Levels;
 use oarlock_wire::levels::MEMBER_REQUESTS;
 

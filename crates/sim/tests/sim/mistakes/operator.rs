@@ -1,7 +1,8 @@
 //! The operator's work and mistakes, and the preconditions that keep them within what a member can notice.
 
+use oarlock_admission::has_run;
 use oarlock_admission::setup::{Goal, Rescue};
-use oarlock_core::bootstrap::{Standalone, has_run};
+use oarlock_core::bootstrap::Standalone;
 use oarlock_membership::{Change, Cluster, Levels, Member, UncommittedTail};
 use oarlock_wire::levels::HISTORY;
 

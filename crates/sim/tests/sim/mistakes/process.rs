@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::rc::Rc;
 
+use oarlock_admission::RunningMember;
 use oarlock_admission::setup::JoinHandler;
 use oarlock_core::Event;
-use oarlock_core::bootstrap::{Recovered, RunningMember};
+use oarlock_core::bootstrap::Recovered;
 use oarlock_core::driver::publish::Attributes;
 use oarlock_core::driver::snapshot::SnapshotNotice;
 use oarlock_logstore::WalStore;

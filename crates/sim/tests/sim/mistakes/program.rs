@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use oarlock_admission::Admission;
 use oarlock_admission::setup::{
     self, Disk, Goal, Intent, MemberList, Recheck, RescueGuard, SetupError, supported_levels,
 };
-use oarlock_core::bootstrap::{Admission, bootstrap_from_backup};
+use oarlock_core::bootstrap::bootstrap_from_backup;
 use oarlock_core::{SnapshotView, StateMachine};
 use oarlock_logstore::{LogStore, SnapshotId};
 use oarlock_membership::{Cluster, Levels};

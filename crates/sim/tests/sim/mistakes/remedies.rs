@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use oarlock_core::bootstrap::{Remedy, has_run};
+use oarlock_admission::has_run;
+use oarlock_core::bootstrap::Remedy;
 use oarlock_membership::{Change, ChangeEntry, Cluster, Member};
 use oarlock_sim::harness::Proposal;
 

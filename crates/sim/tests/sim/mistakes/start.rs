@@ -11,8 +11,9 @@ use oarlock_admission::setup::{
     Damage, Goal, Intent, JoinHandler, JoinRules, Recheck, SetupError, Start, Started,
     supported_levels,
 };
+use oarlock_admission::{Admission, Answer};
 use oarlock_core::StartError;
-use oarlock_core::bootstrap::{Admission, Answer, BootError, Remedy, Unwelcome};
+use oarlock_core::bootstrap::{BootError, Remedy, Unwelcome};
 use oarlock_logstore::LogStore;
 use oarlock_membership::Levels;
 use oarlock_sim::harness::{Options, Words};
