@@ -62,8 +62,7 @@ fn members_in(answer: Result<Bytes, QueryError>) -> Option<Cluster> {
     has_any.then_some(cluster)
 }
 
-/// The result of a query. It is `Ok(None)` if the peer runs and has no answer, as an earlier release has none for a
-/// later query.
+/// The result of a query. It is `Ok(None)` if the peer runs and has no answer, as a starting member has none to most.
 pub(crate) type Reply<T = Bytes> = Result<Option<T>, QueryError>;
 
 /// Sends queries, each with the same timeout.

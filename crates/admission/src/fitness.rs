@@ -33,7 +33,7 @@ impl Fitness {
         Bytes::copy_from_slice(&[fitness as u8])
     }
 
-    /// Reads the result of the query; `None` if no process has answered. An earlier release counts as fit.
+    /// Reads the result of the query; `None` if no process has answered. A process without an answer is fit.
     #[must_use]
     pub fn of(answer: &Result<Bytes, QueryError>) -> Option<Self> {
         match answer {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use oarlock_logstore::LogBatch;
 use oarlock_membership::Levels;
 use oarlock_wire::Payload;
+use oarlock_wire::levels::FLOOR;
 use raft::eraftpb::Entry;
 
 use crate::LogView;
@@ -83,11 +84,10 @@ impl Config {
             restore_log_bytes: 1 << 30,
             shared_passes: false,
             defer_commit_notices: false,
-            join_by_snapshot: false,
-            learners_trail_leader: false,
+            is_hosted: false,
             sync_commits_of: None,
             frees_space: None,
-            wait_for_founders: None,
+            min_machine_level: 0,
             founding_delay: Self::DEFAULT_FOUNDING_DELAY,
             request_timeout: None,
             stop_timeout: Duration::from_secs(10),
@@ -268,26 +268,23 @@ impl Config {
     /// Followers then apply them up to a tick later, and a single write takes a third fewer messages. The commit index
     /// is still sent at once for forwarded proposals, followers' reads and membership changes. Defaults to `false`,
     /// with which only the commit index of a burst of writes is delayed, by at most 5 ms.
-    #[doc(alias = "skip_bcast_commit")]
+    #[doc(hidden)]
     pub const fn defer_commit_notices(mut self, on: bool) -> Self {
         self.0.defer_commit_notices = on;
         self
     }
 
-    /// Whether a member with an empty log begins with a snapshot, also if its leader has all entries. It then applies
-    /// no command from before its addition. Set it on all members or on none. Defaults to `false`. A state machine that
-    /// [keeps its own data](crate::StateMachine::keeps_own_data) is copied to such a member in any case.
-    pub const fn join_by_snapshot(mut self, on: bool) -> Self {
-        self.0.join_by_snapshot = on;
-        self
-    }
-
-    /// Lets a learner apply an entry only after a leader has applied it, up to a tick later. So a command's side
-    /// effects happen on a voter first. A member also applies those of its entries that a leader's snapshot contains,
-    /// before it installs the snapshot, and a leader applies a change of members before it appends further commands.
-    /// Set it on all members or on none. Defaults to `false`.
-    pub const fn learners_trail_leader(mut self, on: bool) -> Self {
-        self.0.learners_trail_leader = on;
+    /// Switches on the rules that the splits of a multi-Raft host need. Set it on all members or on none.
+    ///
+    /// - A member with an empty log begins with a snapshot, also if its leader has all entries. It then applies no
+    ///   command from before its addition.
+    /// - A learner applies an entry only after a leader has applied it, up to a tick later. So a command's side effects
+    ///   happen on a voter first.
+    /// - A member applies those of its entries that a leader's snapshot contains, before it installs the snapshot.
+    /// - A leader applies a change of members before it appends further commands.
+    #[doc(hidden)]
+    pub const fn hosted(mut self) -> Self {
+        self.0.is_hosted = true;
         self
     }
 
@@ -295,6 +292,7 @@ impl Config {
     /// membership change. A member that has applied such a command applies it again at every restart, even after a
     /// power loss and without a leader. That suits changes of access rights, and costs a second sync for each.
     /// `is_chosen` is called for every command in the event loop, so keep it short. Defaults to no commands.
+    #[doc(hidden)]
     pub const fn sync_commits_of(mut self, is_chosen: fn(&[u8]) -> bool) -> Self {
         self.0.sync_commits_of = Some(is_chosen);
         self
@@ -302,18 +300,24 @@ impl Config {
 
     /// Chooses commands that a member accepts although its disk is nearly full, because they make the state smaller.
     /// They use the log's reserve, so choose only short ones. Defaults to no commands.
+    #[doc(hidden)]
     pub const fn frees_space(mut self, is_chosen: fn(&[u8]) -> bool) -> Self {
         self.0.frees_space = Some(is_chosen);
         self
     }
 
-    /// Whether level upgrades wait for founders that have never run. With `false`, a majority of the founders raises
-    /// the cluster to the machine level that they read, and up to library level 4. A late founder that reads less is
-    /// refused until it is upgraded. Higher library levels always wait for every member. Defaults to `false` with
-    /// `NodeSetup` and on a host, and otherwise to `true`.
-    pub const fn wait_for_founders(mut self, on: bool) -> Self {
-        self.0.wait_for_founders = Some(on);
+    /// The lowest machine level at which this program runs beside others. Defaults to 0.
+    #[doc(hidden)]
+    pub const fn min_machine_level(mut self, level: u32) -> Self {
+        self.0.min_machine_level = level;
         self
+    }
+
+    /// The levels that every running member reads (L10).
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn floor(&self) -> Levels {
+        Levels::new(FLOOR, self.0.min_machine_level)
     }
 
     #[doc(hidden)]
@@ -386,6 +390,7 @@ impl Config {
     }
 
     /// Which thread writes the log. Defaults to [`WriteMode::Auto`].
+    #[doc(hidden)]
     pub const fn write_mode(mut self, mode: WriteMode) -> Self {
         self.0.write_mode = mode;
         self
@@ -402,12 +407,11 @@ impl Config {
     ///
     /// A cluster's levels are upgraded once every member reports that it reads the next ones. After that, the previous
     /// version can no longer start on the data. Capping one member at the levels in force lets you roll back the
-    /// whole cluster. In a new cluster, cap every founder: the others [may not wait](Self::wait_for_founders) for one
-    /// that has never run. A cap below the levels in the member's log has no effect.
+    /// whole cluster. In a new cluster, cap every founder, because the others do not wait for one that has never run. A
+    /// cap below the levels in the member's log has no effect, and one below [library level 7](FLOOR) is refused.
     ///
-    /// Defaults to [`Levels::ALL`], because members of different histories are told apart only from library level 5 on.
-    /// A member that reads less than the cluster's levels is refused: both sides log a warning, and
-    /// [`Status::links`](crate::Status::links) shows the refusal.
+    /// Defaults to [`Levels::ALL`]. A member that reads less than the cluster's levels is refused: both sides log a
+    /// warning, and [`Status::links`](crate::Status::links) shows the refusal.
     pub const fn max_levels(mut self, levels: Levels) -> Self {
         self.0.max_levels = Some(levels);
         self
@@ -417,9 +421,7 @@ impl Config {
     /// [the cluster's limit](oarlock_membership::Cluster::max_learners), which is 1, as in etcd: each learner that
     /// catches up takes a snapshot's worth of the leader's disk and network.
     ///
-    /// The entry carries the limit, so members with different values still agree on its result. A value other than the
-    /// cluster's limit needs [library level 4](oarlock_wire::levels::LEARNER_LIMITS); below it, requests fail with
-    /// [`ChangeMembersError::Level`](crate::ChangeMembersError::Level).
+    /// The entry carries the limit, so members with different values still agree on its result.
     pub const fn max_learners(mut self, learners: u64) -> Self {
         self.0.max_learners = Some(learners);
         self
@@ -543,6 +545,12 @@ impl Config {
         }
         if self.election_timeout().as_secs() > 24 * 3600 {
             return Err(ConfigError::ElectionTimeout);
+        }
+
+        if let Some(cap) = self.0.max_levels
+            && !cap.covers(self.floor())
+        {
+            return Err(ConfigError::BelowFloor { cap, floor: self.floor() });
         }
 
         if self.0.max_waiting_proposals == 0 {

@@ -24,7 +24,7 @@ use crate::{
     tasks::{
         catch_up,
         compaction::{self, Retention},
-        corruption, level_warning, quota_warning, shedding,
+        corruption, quota_warning, shedding,
     },
     users::{UserAccess, UsersConfig},
 };
@@ -135,7 +135,7 @@ impl EtcdApi {
         ));
 
         let grpc = api.clone().routes();
-        let mut http = http::routes(node.clone(), api.clone(), limits.quota_bytes);
+        let mut http = http::routes(node.clone(), api.clone());
         if json_gateway {
             http = http.merge(gateway::routes(
                 grpc.clone(),
@@ -144,13 +144,12 @@ impl EtcdApi {
             ));
         }
         let routes = http::ClientRoutes::new(grpc, http, &browser_access);
-        let monitor_routes = http::monitoring_routes(node.clone(), limits.quota_bytes);
+        let monitor_routes = http::monitoring_routes(node.clone());
 
         chores.spawn(node.purger().clone().run());
         let (transport, sheds) = node.shedding_parts();
         chores.spawn(shedding::watch_fitness(node.handle().clone(), transport, sheds));
         chores.spawn(certificates.watch());
-        chores.spawn(level_warning::warn(node.clone()));
         chores.spawn(compaction::auto_compact(node.clone(), retention));
         chores.spawn(leases::revoke_when_due(node.clone(), limits.max_request_bytes));
         if lease_checkpoints {

@@ -50,3 +50,6 @@ mod shell;
 pub use shell::shell_word;
 
 pub mod wal_dir;
+
+mod levels;
+pub use levels::FLOOR;

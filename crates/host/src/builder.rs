@@ -105,10 +105,7 @@ impl HostBuilder {
 
     /// The settings of every group's node. Defaults to [`group_config`].
     ///
-    /// The host always sets [`Config::join_by_snapshot`] and [`Config::learners_trail_leader`], which splits need. The
-    /// host schedules all campaigns itself, so [`Config::initial_tick_advance`] has no effect. Unless you set it,
-    /// [`Config::wait_for_founders`] is off, so that a majority of a group's initial members can raise its levels
-    /// without the others.
+    /// The host schedules all campaigns itself, so [`Config::initial_tick_advance`] has no effect.
     pub const fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
@@ -307,10 +304,7 @@ impl HostBuilder {
 
         // A member that replayed a split from before it was added would hold keys of other groups. A child could not
         // elect a leader if only a learner held its state (H9).
-        let config = config.join_by_snapshot(true);
-        let config = config.learners_trail_leader(true);
-        let waits = config.wait_for_founders.unwrap_or(false);
-        let config = config.wait_for_founders(waits);
+        let config = config.hosted();
         config.validate()?;
         let tick = config.heartbeat_interval.max(Duration::from_millis(1));
         let timing = Timing { tick, election_ticks: config.election_ticks };

@@ -85,9 +85,7 @@ struct Stored {
     /// Whether the journal is complete for all earlier starts. A release without a journal drops this field.
     #[prost(bool, tag = "13")]
     has_journal: bool,
-    /// The `peers` that are known to read proofs. Previews 7 to 11 need it after a rollback.
-    #[prost(uint32, repeated, tag = "14")]
-    proof_readers: Vec<u32>,
+    // Field 14 is reserved.
     /// The hosts that a rescue has declared lost, ascending (H17).
     #[prost(uint32, repeated, tag = "20")]
     lost: Vec<u32>,
@@ -165,12 +163,6 @@ impl Stored {
         hello.stage() != Stage::Complete && !(is_same && self.stage() == Stage::Complete)
     }
 
-    fn note_proof_reader(&mut self, peer: u32) {
-        if let Err(position) = self.proof_readers.binary_search(&peer) {
-            self.proof_readers.insert(position, peer);
-        }
-    }
-
     fn add_lost(&mut self, hosts: &[u32]) {
         self.lost.extend(hosts.iter().filter(|host| **host != self.host));
         self.lost.sort_unstable();
@@ -234,7 +226,7 @@ pub(crate) struct Hello {
     /// Derived from the name of the last restart from copies.
     #[prost(fixed64, optional, tag = "7")]
     restore: Option<u64>,
-    /// Whether the sender reads proofs of commit (H13). Hosts do so since preview 7.
+    /// Whether the sender reads proofs of commit (H13).
     #[prost(bool, tag = "8")]
     reads_proofs: bool,
 }
@@ -483,7 +475,6 @@ impl Record {
             if have_passed {
                 peers.insert(peer, hello.start);
                 stored.add_lost(&hello.lost);
-                stored.note_proof_reader(peer);
                 is_restoring = stored.handle_stage(hello);
             }
             Checked { own, theirs: theirs.map(|()| hello.start.number), is_restoring }

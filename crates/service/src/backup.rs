@@ -20,7 +20,7 @@ use oarlock_raftnode::wal::{
     RealVfs, Vfs,
     vfs::{SyncPacer, above_stdio},
 };
-use oarlock_raftnode::{Bytes, Levels, SnapshotView, StateMachine};
+use oarlock_raftnode::{Bytes, SnapshotView, StateMachine};
 
 use crate::{Error, Service, machine, migration};
 
@@ -98,7 +98,6 @@ pub(crate) fn of_directory<S: Service>(dir: &Path, path: &Path) -> Result<Backup
         shared.is_upgrade.store(reached < S::VERSION, Ordering::Relaxed);
         shared.version_at_start.store(reached, Ordering::Relaxed);
     }
-    shared.versions.follow_library(Levels::ALL); // after a disaster, the level may never be upgraded
     drop(shared);
 
     let replayed = replay(&log, &*log.snapshots(), machine, UncommittedTail::Keep);

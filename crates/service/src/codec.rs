@@ -19,7 +19,6 @@ use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 use std::ops::Deref;
 
 use oarlock_raftnode::Bytes;
-use oarlock_raftnode::levels::SERVICE_NESTED_OPTIONS;
 use oarlock_raftnode::service::Hashes;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
@@ -46,9 +45,9 @@ mod spelling;
 pub(crate) mod steady;
 
 const PLAIN: u8 = 1;
-/// Written from the library level `SERVICE_MIGRATIONS` on.
+/// A state in which a migration has run.
 const MIGRATED: u8 = 2;
-/// Added to either, from the library level `SERVICE_NESTED_OPTIONS` on.
+/// Added to either for a state with a value such as `Some(None)`.
 const NESTED: u8 = 2;
 
 /// The most arrays and maps within each other. Decoding recurses, and this depth fits the 2 MiB of a thread's stack,
@@ -89,10 +88,6 @@ pub(crate) enum CodecError {
     Trailing(usize),
     #[error("decoding skips {}", .0.as_ref().map_or("a part of it, such as a field".into(), |path| subject(path)))]
     Skipped(Option<String>),
-    #[error(
-        "it has a value such as `Some(None)`, which needs library level {SERVICE_NESTED_OPTIONS}"
-    )]
-    Nested,
     #[error("its clone has changed, or is incomplete")]
     Unfaithful,
 }
@@ -287,13 +282,12 @@ pub(crate) fn state_header<S: Service>(bytes: &[u8]) -> Result<(Stored<'_, ()>, 
     Ok((header, migrated))
 }
 
-/// What the header of a snapshot says, and what its readers know.
+/// What the header of a snapshot says.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Form {
     /// The oldest version that may read it.
     pub(crate) needed: u32,
     pub(crate) migrated: u32,
-    pub(crate) may_nest: bool,
 }
 
 /// The state from which a copy was cloned.
@@ -331,7 +325,7 @@ pub(crate) fn fingerprint(state: &impl Serialize) -> Result<u64, CodecError> {
 pub(crate) fn write_state<S: Service>(
     state: impl Deref<Target = S>,
     original: Option<Original<'_>>,
-    Form { needed, migrated, may_nest }: Form,
+    Form { needed, migrated }: Form,
     spool: &mut (impl Read + Write + Seek),
 ) -> io::Result<Result<(), CodecError>> {
     let mut outline = Outline::new();
@@ -359,9 +353,6 @@ pub(crate) fn write_state<S: Service>(
     }
     drop(state);
 
-    if is_nested.get() && !may_nest {
-        return Ok(Err(CodecError::Nested));
-    }
     header[0] += if is_nested.get() { NESTED } else { 0 };
     spool.rewind()?;
     spool.write_all(&header)?;

@@ -85,13 +85,6 @@ pub enum Error {
     /// The membership change failed, or its outcome is unknown. The call is safe to retry.
     #[error("cannot change the members: {0}")]
     Members(ChangeMembersError),
-    /// One of the initial members has run before, but disconnected before the cluster reached the level (feature
-    /// version) at which it accepts new members.
-    #[error("a founder is not connected: {}; start or remove it", urls.join(", "))]
-    FounderMissing {
-        /// The URLs of the missing initial members.
-        urls: Vec<String>,
-    },
     /// No member has this URL.
     #[error("no member has the URL {url}")]
     NoMember {

@@ -356,11 +356,7 @@ impl<S: Service> StateMachine for Machine<S> {
         let Shared { versions, renames, .. } = &*self.shared;
         let needed =
             if renames.needs_new_reader::<S>(versions) { S::VERSION } else { versions.level() };
-        let form = Form {
-            needed,
-            migrated: versions.migrated(),
-            may_nest: versions.may_nest.load(Ordering::Relaxed),
-        };
+        let form = Form { needed, migrated: versions.migrated() };
         Ok(Box::new(View::take(Arc::clone(&self.shared), form, self.shared.dir.clone())))
     }
 
@@ -384,7 +380,6 @@ impl<S: Service> StateMachine for Machine<S> {
         let (stored, _) = decoded.map_err(unreadable_state)?;
         self.check_migration_is_known(migrated)?;
 
-        self.shared.versions.may_nest.fetch_or(stored.is_nested, Ordering::Relaxed);
         let is_ahead = stored.needed > self.shared.versions.level(); // its writer has met an alias
         let findings = self.check_fields("the state", &stored)?.findings;
         self.shared.renames.note_state(findings.has_alias || is_ahead, findings.has_exposed_field);

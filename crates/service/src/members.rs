@@ -47,7 +47,7 @@ impl<S: Service> Node<S> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let member = cluster.new_member([url], now.as_secs());
         let added = self.handle().add_voter(member).wait();
-        added.map(drop).map_err(|error| not_added(error, &cluster))
+        added.map(drop).map_err(Error::Members)
     }
 
     /// Removes the member at `url`, whether or not it is running, or withdraws its invitation. To come back, a removed
@@ -172,13 +172,4 @@ fn may_pass(error: &Error) -> bool {
         Error::Members(error) => error.may_retry(),
         _ => false,
     }
-}
-
-/// The level for additions waits for a founder that has run and is not connected.
-fn not_added(error: ChangeMembersError, cluster: &Cluster) -> Error {
-    let ChangeMembersError::Level(level) = &error else { return Error::Members(error) };
-    let absent = level.held_back_by.iter().filter(|member| member.reads.is_none());
-    let absent = absent.filter_map(|member| cluster.member(member.id));
-    let urls: Vec<_> = absent.flat_map(|member| member.peer_urls.clone()).collect();
-    if urls.is_empty() { Error::Members(error) } else { Error::FounderMissing { urls } }
 }

@@ -14,7 +14,6 @@ use std::{io, thread};
 
 use oarlock_raftnode::bootstrap::{ReplayError, Replayed, replay};
 use oarlock_raftnode::error::{NodeError, StartError};
-use oarlock_raftnode::levels::{SERVICE_MIGRATIONS, SERVICE_NESTED_OPTIONS};
 use oarlock_raftnode::membership::UncommittedTail;
 use oarlock_raftnode::sessions::SessionCommand;
 use oarlock_raftnode::storage::{LogStore, SnapshotStore, WalStore};
@@ -43,8 +42,6 @@ pub(crate) struct Versions {
     wants_snapshot: AtomicBool,
     /// Whether the state was built from data of an earlier version.
     pub(crate) has_old_data: AtomicBool,
-    /// Whether all members read a snapshot with nested options.
-    pub(crate) may_nest: AtomicBool,
 }
 
 impl Versions {
@@ -74,7 +71,6 @@ impl Versions {
             migrated: AtomicU32::new(0),
             wants_snapshot: AtomicBool::new(false),
             has_old_data: AtomicBool::new(false),
-            may_nest: AtomicBool::new(false),
         }
     }
 
@@ -102,10 +98,6 @@ impl Versions {
 
     pub(crate) fn want_snapshot(&self) {
         self.wants_snapshot.store(true, Release);
-    }
-
-    pub(crate) fn follow_library(&self, levels: Levels) {
-        self.may_nest.fetch_or(levels.library >= SERVICE_NESTED_OPTIONS, Relaxed);
     }
 
     /// Whether to take a snapshot now, which the caller does. After a migration, the next version need not read the
@@ -210,9 +202,8 @@ pub(crate) fn forget_first_entry<S: Service>(handle: &Handle<S>) {
 }
 
 /// Starts the thread that follows an upgrade: it proposes each migration while this member leads, and takes the
-/// snapshots that the upgrade asks for. It ends when the cluster has the levels of this program.
+/// snapshots that the upgrade asks for. It ends when the cluster has the version of this program.
 pub(crate) fn drive<S: Service>(handle: &Handle<S>, versions: &Arc<Versions>) -> io::Result<()> {
-    versions.follow_library(handle.levels());
     let handle = handle.clone();
     let versions = Arc::clone(versions);
     let thread = thread::Builder::new().name("oarlock-migrate".into());
@@ -222,10 +213,8 @@ pub(crate) fn drive<S: Service>(handle: &Handle<S>, versions: &Arc<Versions>) ->
 fn follow_upgrade<S: Service>(handle: &Handle<S>, versions: &Versions) {
     let mut events = handle.subscribe();
     while handle.end().is_none() {
-        versions.follow_library(handle.levels());
         let next = versions.next_migration();
-        let is_done =
-            next.is_none() && versions.level() >= S::VERSION && versions.may_nest.load(Relaxed);
+        let is_done = next.is_none() && versions.level() >= S::VERSION;
 
         if versions.take_wanted_snapshot::<S>() {
             // The request outlives its timeout, and the node reports and repeats a snapshot that fails.
@@ -250,6 +239,5 @@ fn follow_upgrade<S: Service>(handle: &Handle<S>, versions: &Versions) {
 
 /// Whether all members can run this migration, and this member leads.
 fn is_migration_due<S: Service>(handle: &Handle<S>, version: u32) -> bool {
-    handle.levels().covers(Levels::new(SERVICE_MIGRATIONS, version))
-        && handle.leader() == handle.id()
+    handle.levels().machine >= version && handle.leader() == handle.id()
 }

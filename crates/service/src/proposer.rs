@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use oarlock_raftnode::levels::SERVICE_MIGRATIONS;
 use oarlock_raftnode::requests::Results;
 use oarlock_raftnode::sessions::Outcome;
 use oarlock_raftnode::{Applied, Bytes, Levels, NodeEnd, NodeHandle, ProposeError};
@@ -171,7 +170,6 @@ impl<O: Send + 'static> Proposer<O> {
     pub(crate) fn lacks_version(&self, needed: u32) -> Error {
         let status = self.handle.level_status();
         let cluster = self.handle.cluster();
-        let has_migration = self.versions.next_migration().is_some_and(|version| version <= needed);
         // The status names those that are below this member's own levels. If it is held, that may be nobody.
         let below = (status.reads.machine < needed)
             .then(|| self.handle.wait_machine_level(needed, Duration::ZERO).err())
@@ -187,9 +185,6 @@ impl<O: Send + 'static> Proposer<O> {
             held_back_by.push(match reads {
                 Some(Levels { machine, .. }) if machine < needed => {
                     format!("{url} has version {machine} or is held at it by `max_version`")
-                }
-                Some(Levels { library, .. }) if has_migration && library < SERVICE_MIGRATIONS => {
-                    format!("{url} has a release or a `max_levels` without migrations")
                 }
                 Some(_) => continue,
                 None => format!("{url} is not connected"),

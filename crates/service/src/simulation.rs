@@ -234,12 +234,7 @@ where
     fn restore(&self, record: usize) -> Result<S, String> {
         let state = &self.records[record].state;
         let mut spool = io::Cursor::new(Vec::new());
-        let written = codec::write_state(
-            &state.clone(),
-            None,
-            codec::Form { may_nest: true, ..<_>::default() },
-            &mut spool,
-        );
+        let written = codec::write_state(&state.clone(), None, codec::Form::default(), &mut spool);
         let again = written.map_err(|error| error.to_string())?.and_then(|()| {
             let mut again = codec::decode_state::<S>(spool.get_ref())?.0.value;
             again.after_load();

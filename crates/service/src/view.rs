@@ -188,10 +188,6 @@ impl SnapshotView for View {
                 "the state may change when it is loaded from a snapshot or a backup: {fault}. If it does, replace the \
                  value with a command, before a member restarts"
             ),
-            CodecError::Nested => format!(
-                "the state cannot be stored yet: {fault}. No snapshot or backup succeeds until the cluster has that \
-                 level: upgrade and start all members, and lift any limit of the levels"
-            ),
             _ => format!(
                 "the state is unfit for serde: {fault}. No snapshot or backup succeeds, and no member can join, until \
                  a command has replaced the value. If no command can, start a new version whose migration replaces \

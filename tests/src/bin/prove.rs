@@ -19,9 +19,8 @@ const USAGE: &str =
     | soak LEASES ROUNDS [--control]
     | procedures [--seed FIRST] [--count SEQUENCES] [--jobs AT-ONCE] [--compare-every SEEDS]";
 
-/// The levels of the earlier version that the members are upgraded from, if no binary of one is given. Leases need
-/// these.
-const EARLIER: &str = "--max-levels=1.1";
+/// The levels of the earlier version that the members are upgraded from, if no binary of one is given.
+const EARLIER: &str = "--max-levels=7.1";
 
 fn main() -> ExitCode {
     let args: Vec<_> = std::env::args().skip(1).collect();

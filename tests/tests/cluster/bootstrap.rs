@@ -123,14 +123,14 @@ fn a_new_cluster_takes_the_place_of_an_old_one_once_its_last_machine_is_replaced
     });
 }
 
-/// L1. The late founder stands in for the last release without history ids.
+/// L1. The late founder stands in for a release that reads only the floor.
 #[test]
 fn two_of_three_founders_take_users_and_then_a_late_founder_of_an_earlier_release() {
     scenario("two-founders-users", |scratch| {
         let mut cluster = Cluster::prepare(scratch.path(), 3, &[], &server_binary()?)?;
         start_two(&mut cluster)?;
         cluster.client(0)?.add_user("app", &[])?;
-        cluster.members[2].flags.extra.push("--max-levels=4.4".into());
+        cluster.members[2].flags.extra.push("--max-levels=7.4".into());
         cluster.members[2].start()?;
         put_eventually(&cluster.client(2)?, "k", "v", SOON).map(drop)
     });

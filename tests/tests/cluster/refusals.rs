@@ -2,8 +2,6 @@
 
 use crate::repair::{await_history, copy, put_back, write_through};
 use crate::util::{EX_CONFIG, EX_DATAERR, SOON, accepted, has_applied, put_eventually};
-use oarlock_raftnode::bootstrap::ask_members_with;
-use oarlock_raftnode::transport::TcpOptions;
 use oarlock_tests::{Cluster, Member, Outcome, Scratch, eventually, scenario, server_binary};
 use std::fs;
 use std::process::Command;
@@ -148,33 +146,6 @@ fn an_old_copy_serves_nothing_and_does_not_start_again() {
         is_refused(with_flags(member, &[FORCE]), EX_CONFIG, "run `oarlock rescue` on it")?;
         tool(&["rescue"], member)?;
         member.start()
-    });
-}
-
-/// Without a history id, nothing shows whether a copy that has run holds writes of its own (M22).
-#[test]
-fn the_status_of_a_used_copy_without_a_history_id_advises_to_save_it() {
-    scenario("capped old copy", |scratch| {
-        let flags = ["--election-timeout=3000", "--max-levels=4.4"];
-        let mut cluster = Cluster::start_with(scratch, 3, &flags)?;
-        let at = (cluster.leader(SOON)? + 1) % 3;
-        let member = &mut cluster.members[at];
-        eventually("the ids of all directories", SOON, || {
-            let known =
-                ask_members_with(&TcpOptions::new(), &[vec![member.flags.peer_url()]], SOON)
-                    .pop()??;
-            known.voters().all(|voter| known.directory_id(voter.id).is_some()).then_some(())
-        })?;
-
-        restart_from_old_copy(scratch, member)?;
-
-        let client = member.client()?;
-        let errors = eventually("the status", SOON, || client.problems().ok())?;
-        let advises = |error: &String| {
-            error.contains("has lost entries") && error.contains("the only copy of acknowledged")
-        };
-        assert!(errors.iter().any(advises), "M22: {errors:?}");
-        Ok(())
     });
 }
 

@@ -5,12 +5,11 @@ use oarlock_tests::{
 };
 
 /// Levels are raised only while every member reads the next ones (L1). A peer is not sent what it cannot read (L2).
-/// Level 0 never changes (L9).
 #[test]
 fn an_upgrade_member_by_member_loses_nothing() {
     scenario("upgrade", |scratch| {
         let (binary, seed) = (server_binary()?, fastrand::u64(..));
-        let from = Version { binary: binary.clone(), flags: vec!["--max-levels=0.0".into()] };
+        let from = Version { binary: binary.clone(), flags: vec!["--max-levels=7.1".into()] };
         let to = Version { binary, flags: vec!["--bcrypt-cost=4".into()] };
         let options = UpgradeOptions { from, to, writers: 6, seed };
         let report = upgrade(scratch.path(), &options, &mut |line| eprintln!("{line}"))?;

@@ -87,9 +87,6 @@ impl StartingMember<'_> {
         rounds.run(decide).await?;
 
         let needed = admission.planned().map_or(cluster.levels(), |(_, begun)| begun.levels());
-        if !self.intent.reads.covers(needed) {
-            return Err(SetupError::Level { needed, reads: self.intent.reads });
-        }
         let admitted = admission.planned().map(|(_, planned)| planned.id());
         Ok((Boot::New { id, cluster: founders.bootstrapped_at(needed) }, admitted))
     }

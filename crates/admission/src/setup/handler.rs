@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use oarlock_core::bootstrap::Recovered;
-use oarlock_core::{LevelStatus, Role, Status};
+use oarlock_core::{Role, Status};
 use oarlock_logstore::LogReader;
 use oarlock_membership::{Change, ChangeRequest, Cluster, Levels, Member, same_url};
-use oarlock_wire::levels::{LEARNER_LIMITS, MEMBER_REQUESTS};
 
 use super::join::{JoinAnswer, JoinRequest, QUERY_ACKNOWLEDGED, QUERY_JOIN};
 use super::log_end::{Exclusion, LogEnd};
@@ -226,7 +225,7 @@ impl Call<'_> {
             let urls = cluster.member(leader).map_or(&[][..], |leader| &leader.peer_urls);
             let replies = self.asker.ask_each(urls, QUERY_ACKNOWLEDGED, json(&member.id)).await;
             replies.into_iter().find_map(|reply| match reply {
-                Ok(None) => Some(false), // an earlier release
+                Ok(None) => Some(false), // a node that admits no joiners
                 reply => as_json(reply).ok()?,
             })
         };
@@ -265,7 +264,7 @@ impl Call<'_> {
             Some(true) => {
                 let _permit = ReplacementPermit::take(&self.handler.is_replacing)
                     .ok_or("another member is being replaced")?;
-                self.replace(&urls, reads, &cluster).await
+                self.replace(&urls, &cluster).await
             }
             None => self.add(&urls, &cluster).await,
         }
@@ -278,43 +277,17 @@ impl Call<'_> {
         self.node.change(request, self.step_timeout()).await
     }
 
-    /// The library level from which this member can add a future voter to `cluster`.
-    fn level_of_additions(&self, cluster: &Cluster) -> Result<u32, String> {
-        let limit = self.node.max_learners()?;
-        let has_own_limit = limit.is_some_and(|limit| limit != cluster.max_learners());
-        Ok(if has_own_limit { LEARNER_LIMITS } else { MEMBER_REQUESTS })
-    }
-
     async fn add(&self, urls: &[String], cluster: &Cluster) -> Result<JoinAnswer, String> {
-        let addition = ChangeRequest::add_future_voter(self.new_member(urls, cluster));
-        let Err(reason) = self.change(addition).await else { return Ok(JoinAnswer::Listed) };
-
-        let levels = self.node.status()?.levels;
-        let silent = levels.held_back_by.iter().filter(|member| member.reads.is_none());
-        let silent: Vec<_> = silent
-            .filter_map(|member| Some(cluster.member(member.id)?.peer_urls.first()?.as_str()))
-            .collect();
-        if silent.is_empty() || levels.in_log.library >= self.level_of_additions(cluster)? {
-            return Err(reason);
-        }
-        Err(format!(
-            "{reason}; an addition needs a level upgrade, which waits for {}: start or remove those members",
-            silent.join(", ")
-        ))
+        self.change(ChangeRequest::add_future_voter(self.new_member(urls, cluster))).await?;
+        Ok(JoinAnswer::Listed)
     }
 
     fn new_member(&self, urls: &[String], cluster: &Cluster) -> Member {
         cluster.new_member(urls, self.asker.network.unix_time().as_secs())
     }
 
-    /// Replaces the member that has run at the first of `urls` (M16), by a joiner that `reads` these levels. A
-    /// majority has just confirmed `cluster`.
-    async fn replace(
-        &self,
-        urls: &[String],
-        reads: Levels,
-        cluster: &Cluster,
-    ) -> Result<JoinAnswer, String> {
+    /// Replaces the member that has run at the first of `urls` (M16). A majority has just confirmed `cluster`.
+    async fn replace(&self, urls: &[String], cluster: &Cluster) -> Result<JoinAnswer, String> {
         let url = &urls[0];
         let connected = self.node.connected()?;
         let runs = |member: &Member| member.id == self.handler.id || connected.contains(&member.id);
@@ -325,26 +298,11 @@ impl Call<'_> {
         let Replacement { old, is_voter, rest } =
             Replacement::plan(cluster, url, is_waiting, runs, limit)?;
 
-        let level = cluster.levels().library;
-        let needed = self.level_of_additions(cluster)?;
-        if level < needed {
-            check_upgrade(&self.node.status()?.levels, needed, reads)?;
-            if !is_voter {
-                return Err(format!(
-                    "a learner replaces itself only from library level {needed} on: stop the process at {url}, \
-                     remove its member, add a learner there, and start it again"
-                ));
-            }
-        }
-
         let removal = Change::Remove(old);
         let request = if !is_voter {
             // In one change, because after the removal alone, a repeated request would add a voter.
             let both = vec![removal, Change::AddLearner(self.new_member(urls, &rest))];
             ChangeRequest::joint(both).expecting(cluster)
-        } else if level < MEMBER_REQUESTS {
-            // This level has no conditional changes, and the upgrade waits for the lost member.
-            ChangeRequest::new(removal)
         } else {
             // The removal fails if the members have changed since (M5).
             ChangeRequest::new(removal).expecting(cluster)
@@ -408,26 +366,6 @@ fn check_room(cluster: &Cluster, limit: u64) -> Result<(), String> {
     if cluster.learners().count() as u64 >= limit {
         return Err(format!(
             "the limit of learners, {limit}, is reached: raise `max_learners`, or promote or remove a learner"
-        ));
-    }
-    Ok(())
-}
-
-/// Checks the level upgrade that follows the removal of a lost member. As far as the connected members show, it must
-/// reach the library level that is `needed` to add the joiner, and stay within the levels that the `joiner` reads.
-fn check_upgrade(levels: &LevelStatus, needed: u32, joiner: Levels) -> Result<(), String> {
-    let others = levels.held_back_by.iter().filter_map(|member| member.reads);
-    let next = others.fold(levels.reads, Levels::lower);
-    if next.library < needed {
-        return Err(format!(
-            "a replacement needs library level {needed}, and the running members allow only level {next}: upgrade \
-             them, raise their `max_levels` (the server's --max-levels), or replace the member by hand"
-        ));
-    }
-    if !joiner.covers(next) {
-        return Err(format!(
-            "without the lost member, the cluster goes to level {next}, and the new member reads only {joiner}: \
-             upgrade it, or raise its `max_levels` (the server's --max-levels)"
         ));
     }
     Ok(())

@@ -12,7 +12,7 @@ use super::repair::EntryId;
 use crate::network::Responder;
 use crate::rounds::Peer;
 
-/// The entries of the asker's log that the other member compares with its own. Earlier releases send none.
+/// The entries of the asker's log that the other member compares with its own.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct AskerLog {
     /// The last committed entry.
@@ -22,7 +22,7 @@ pub(super) struct AskerLog {
     pub(super) proposal: Option<EntryId>,
 }
 
-/// Where a member's log ends. Earlier releases send only the first five fields.
+/// Where a member's log ends.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct LogEnd {
     pub(super) cluster: u64,

@@ -104,7 +104,7 @@ impl Survivor {
     pub(super) fn is_no_source_of(&self, end: &LogEnd, theirs: Option<&Cluster>) -> bool {
         let Some(theirs) = theirs else { return end.out.is_some() };
         let checked = self.running.check(&[(end.member, theirs.clone())].into());
-        // After its replay, a rescued member reports a later epoch. An earlier release tells neither of these.
+        // After its replay, a rescued member reports a later epoch.
         let has_replayed = end.directory_id.is_some() && !end.replays;
         let is_conclusive = self.last.cluster.history().is_some() || has_replayed;
         is_conclusive
@@ -125,7 +125,7 @@ impl Survivor {
         } else {
             theirs.committed.is_some_and(|entry| entry.is_in(&*self.log) == Some(false))
         };
-        // An earlier release does not say why it is in quarantine, so its log is not recommended.
+        // A log that is in quarantine for an unknown reason is not recommended.
         let is_unexplained = is_out && theirs.out.is_none() && theirs.goes_before(&self.end);
         theirs.contradicts || is_contradicted || newer_lacks_commit || has_verdict || is_unexplained
     }

@@ -117,7 +117,7 @@ fn has_running_majority(dialler: &Peer, peers: &[Peer]) -> bool {
 fn answers_as(peer: &Peer, voter: &Member, cluster: &Cluster) -> bool {
     let is_voter = match LogEnd::told_by(peer) {
         Some(end) => end.member == voter.id,
-        None => peer.is_at(&voter.peer_urls), // an earlier release
+        None => peer.is_at(&voter.peer_urls), // a node that admits no joiners
     };
     is_voter && peer.cluster().is_some_and(|known| !waits::differ(cluster, known))
 }

@@ -14,7 +14,7 @@ use super::rescue::{RescueNeed, Survivor};
 use crate::Fitness;
 use crate::rounds::Peer;
 
-/// What the other members have answered so far, by their URLs. An earlier release does not tell where its log ends.
+/// What the other members have answered so far, by their URLs. Only a node that admits joiners tells its log's end.
 #[derive(Default)]
 pub(super) struct Survivors {
     /// The URLs at which a process runs that the last round could not ask, with the reasons.
@@ -335,7 +335,7 @@ mod tests {
         survivors.lists.insert(urls[1].into(), without_a);
         assert!(survivors.disprove_majority(a, &own), "b is one of two voters");
         survivors.fellows.insert(urls[1].into(), None);
-        assert!(!survivors.disprove_majority(a, &own), "b runs an earlier release");
+        assert!(!survivors.disprove_majority(a, &own), "b does not tell where its log ends");
 
         let mut grown = cluster.clone();
         grown.apply(&Change::AddVoter(Member::new(4, ["http://d:1"]))).expect("a new member");

@@ -1,5 +1,7 @@
 //! Why a configuration is refused.
 
+use oarlock_membership::Levels;
+
 /// Why a configuration cannot work. Change the setting.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -13,6 +15,17 @@ pub enum ConfigError {
     /// The election timeout is more than a day. Most likely the unit is wrong.
     #[error("election_ticks heartbeat intervals come to more than a day")]
     ElectionTimeout,
+    /// Members run only from the floor on, to which a leader raises older data.
+    #[error(
+        "max_levels is {cap}, and no member runs below level {floor}: raise the cap to at least {floor}, which commit \
+         114788d4 reads too"
+    )]
+    BelowFloor {
+        /// The value of `max_levels`.
+        cap: Levels,
+        /// The lowest cap.
+        floor: Levels,
+    },
     /// The node could not accept any request, not even for its status.
     #[error("max_waiting_proposals must be greater than 0")]
     NoRequests,

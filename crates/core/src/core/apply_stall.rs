@@ -3,7 +3,7 @@
 //!
 //! All members apply the same entries, so an entry that takes long, or hangs, may stall every one of them. A transfer
 //! helps only if another voter has got past it. Followers therefore send their applied index in the field `index` of
-//! their answers to heartbeats, which raft-rs neither sets nor reads. Earlier versions leave it at 0.
+//! their answers to heartbeats, which raft-rs neither sets nor reads.
 
 use std::collections::BTreeMap;
 
@@ -66,8 +66,8 @@ impl Core {
         let Some(handed) = self.apply_stall.handed else { return };
 
         // This member does not vote until it has applied a committed change (O7), and a successor may need its vote. So
-        // it stays the leader for as long as it appends proposals. With `learners_trail_leader`, it appends none (H13).
-        let appends = self.backpressure.is_none() && !self.learners_trail_leader;
+        // it stays the leader for as long as it appends proposals. On a host, it appends none (H13).
+        let appends = self.backpressure.is_none() && !self.is_hosted;
         if appends && self.has_unapplied_change() {
             return;
         }

@@ -16,9 +16,9 @@ use crate::{Config, Role, StartError, Vitals};
 const REMEDY: &str = "remove this member and add it as a new one; move its data directory aside, and delete that \
     only once the cluster is known to have its data";
 
-const NO_CURRENT_HELLO: &str = "the refused member runs preview 1: upgrade the cluster through commit 4602a063, or \
-    stop all members before you start this version; if it runs a later one, its transport does not pass the result \
-    of `Handler::hello` on";
+const BELOW_FLOOR: &str = "raise the level that it is capped at (--max-levels, or Config::max_levels). If it runs a \
+    version before commit 114788d4, upgrade through that commit, or stop all members first. If it has a transport of \
+    its own, let that pass the result of `Handler::hello` on";
 
 /// The levels that this program reads, with a state machine that reads up to `machine_level`.
 pub const fn supported_levels(machine_level: u32) -> Levels {
@@ -112,6 +112,8 @@ pub struct KnownPeer {
     pub acknowledged: Option<Acknowledged>,
     /// The history of this node, which the peer has to share.
     pub history: HistoryState,
+    /// The levels that every running member reads (L10).
+    pub floor: Levels,
 }
 
 /// Checks the identity of a peer, and whether its log has lost entries. `may_have_grown` says whether this start of the
@@ -123,8 +125,12 @@ pub fn check_hello(
 ) -> Result<Hello, Refusal> {
     let hello = Hello::decode(hello.clone())
         .map_err(|error| Refusal::Protocol { reason: error.to_string() })?;
-    if !hello.reads_questions {
-        return Err(Refusal::rejected(NO_CURRENT_HELLO));
+    if !hello.levels().covers(known.floor) {
+        let reads = hello.levels();
+        let floor = known.floor;
+        return Err(Refusal::rejected(format!(
+            "the refused member reads up to level {reads}, and none runs below {floor}: {BELOW_FLOOR}"
+        )));
     }
 
     if known

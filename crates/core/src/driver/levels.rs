@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oarlock_membership::{Cluster, Levels, Member, quorum};
-use oarlock_wire::levels::{HISTORY, LevelGate};
+use oarlock_wire::levels::{FLOOR, LevelGate};
 
-use crate::{Config, Core};
+use crate::Core;
 
-/// The levels that an [absent founder](absent_founders) is assumed to read: those of the last release without history
-/// ids, unless the founder has reported lower ones.
+/// The levels that an [absent founder](absent_founders) is assumed to read, unless it has reported lower ones.
 pub fn absent_founder_reads(gate: &LevelGate, id: u64) -> Levels {
-    gate.reads(id).unwrap_or(Levels::ALL).lower(Levels::new(HISTORY - 1, u32::MAX))
+    gate.reads(id).unwrap_or(Levels::ALL).lower(Levels::new(FLOOR, u32::MAX))
 }
 
 /// Whether it is worth calling [`raise`].
@@ -22,7 +21,7 @@ pub fn may_raise(core: &Core) -> bool {
 pub fn raise(
     core: &mut Core,
     gate: &mut LevelGate,
-    config: &Config,
+    floor: Levels,
     is_connected: impl Fn(u64) -> bool,
 ) -> Option<Levels> {
     if gate.level_upgrades().in_log().covers(gate.own()) {
@@ -30,17 +29,18 @@ pub fn raise(
     }
 
     let directory_ids = core.known_directory_ids();
-    let absent = absent_founders(config, core.cluster(), &directory_ids, |id| {
-        id == core.id() || is_connected(id)
-    });
+    let absent =
+        absent_founders(core.cluster(), &directory_ids, |id| id == core.id() || is_connected(id));
     let cap =
         absent.iter().map(|id| absent_founder_reads(gate, *id)).fold(Levels::ALL, Levels::lower);
 
     let members = &core.configuration().ids() - &absent;
     let now = core.level_upgrades().in_log();
-    let to = gate.propose_upgrade(core.id(), &members, is_connected)?.lower(cap).higher(now);
+    let agreed = gate.propose_upgrade(core.id(), &members, is_connected).unwrap_or(now);
+    // No handshake admits a peer below the floor, so that much needs nobody's word (L10).
+    let to = agreed.lower(cap).higher(now).higher(floor);
 
-    let is_upgraded = to != now && to.library > 0 && core.handle_level_upgrade(to);
+    let is_upgraded = to != now && core.handle_level_upgrade(to);
     gate.follow(core.level_upgrades());
     is_upgraded.then_some(to)
 }
@@ -48,15 +48,10 @@ pub fn raise(
 /// The founders for which a level upgrade does not wait: those that are not present and have published nothing, if they
 /// are a minority. Only a founder has a name before it publishes one.
 pub fn absent_founders(
-    config: &Config,
     cluster: &Cluster,
     directory_ids: &BTreeMap<u64, u64>,
     is_present: impl Fn(u64) -> bool,
 ) -> BTreeSet<u64> {
-    if config.wait_for_founders != Some(false) {
-        return BTreeSet::new();
-    }
-
     let voters = cluster.voters();
     let unpublished = voters.clone().filter(|voter| is_unpublished_founder(voter, directory_ids));
     let absent: BTreeSet<_> =

@@ -18,7 +18,7 @@ pub use crate::config::Settings;
 pub use crate::core::{Acknowledged, Hold};
 pub use crate::effects::entry_bytes;
 pub use crate::log_view::HistoryState;
-pub use crate::report::comparison::{COMPARISON_LEVEL, Fingerprints, Hashes};
+pub use crate::report::comparison::{Fingerprints, Hashes};
 pub use crate::report::observer::Counters;
 pub use crate::report::subscription::{Subscribers, after};
 pub use crate::util::retry_timeout::RetryTimeout;

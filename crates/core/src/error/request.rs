@@ -46,8 +46,8 @@ pub enum ProposeError {
         /// The limit; 0 if the leader refused, because its limit is lower than this node's.
         max: usize,
     },
-    /// Leadership is being transferred. Try again in a moment. Only a proposal for one term gets this refusal, or one
-    /// that was forwarded to a leader of an earlier release. The others wait for the end of the transfer.
+    /// Leadership is being transferred. Try again in a moment. Only a proposal for one term gets this refusal. The
+    /// others wait for the end of the transfer.
     #[error("leadership is being transferred")]
     Transferring,
     /// Another conf change is not committed yet, and only one can be in progress. Try again when it is applied.
@@ -250,12 +250,6 @@ pub enum ChangeMembersError {
     /// The transport cannot dial the member's peer URLs. Correct them. Nothing was proposed.
     #[error(transparent)]
     PeerUrls(#[from] PeerError),
-    /// The request needs a library level that the cluster has not reached. Nothing was proposed. Upgrade every member,
-    /// and raise any lower [`Config::max_levels`](crate::Config::max_levels).
-    #[error(
-        "{0}; the level rises when every member is connected, reads it, and has no lower Config::max_levels"
-    )]
-    Level(LevelError),
     /// The change is one that only a forced standalone restart may write, because it skips all checks. Use
     /// [`Boot::Standalone`](crate::bootstrap::Boot::Standalone). Nothing was proposed.
     #[error("the order of a rescue cannot be proposed")]
@@ -270,7 +264,6 @@ impl ChangeMembersError {
     pub fn may_retry(&self) -> bool {
         match self {
             Self::Propose(error) => error.may_retry(),
-            Self::Level(error) => error.held_back_by.iter().all(|member| member.reads.is_none()),
             _ => false,
         }
     }
@@ -281,11 +274,9 @@ impl ChangeMembersError {
     pub const fn is_definite(&self) -> bool {
         match self {
             Self::Propose(error) => error.is_definite(),
-            Self::Refused(_)
-            | Self::RefusedByRaft(_)
-            | Self::PeerUrls(_)
-            | Self::Level(_)
-            | Self::RescueOrder => true,
+            Self::Refused(_) | Self::RefusedByRaft(_) | Self::PeerUrls(_) | Self::RescueOrder => {
+                true
+            }
         }
     }
 }

@@ -11,9 +11,6 @@ use serde::Serialize;
 
 use crate::util::hex;
 
-/// The first library level with entries for comparisons.
-pub const COMPARISON_LEVEL: u32 = 2;
-
 /// The last comparison of the members' states that this node knows.
 ///
 /// Comparisons in the log from before the node's start do not count, because they were evaluated then.

@@ -15,7 +15,7 @@ const LEVELS: Levels = Levels::new(5, 0);
 
 /// Three members of which the first leads. With `upgrades_levels`, the leader has appended a history id.
 fn cluster(upgrades_levels: bool) -> Sim {
-    let mut sim = Sim::new_with(3, 1, |config| config.max_levels(LEVELS));
+    let mut sim = Sim::new_with(3, 1, |config| config);
     sim.elect(1);
     assert!(!upgrades_levels || sim.core(1).handle_level_upgrade(LEVELS));
     sim

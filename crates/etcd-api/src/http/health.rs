@@ -12,19 +12,12 @@ use axum::{
 use oarlock_kv::pb::AlarmType;
 use serde::Serialize;
 
-use crate::{error::Error, http::json, node::Backend, replica::quota, tasks::level_warning};
+use crate::{error::Error, http::json, node::Backend, replica::quota};
 
 /// How long a check waits for a read. Probes give up after a few seconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 const NO_LEADER: &str = "RAFT NO LEADER";
-
-#[derive(Clone)]
-struct Checked<B> {
-    backend: B,
-    /// The size of keys and values, in bytes, from which puts are refused.
-    quota: Option<u64>,
-}
 
 /// One check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +35,7 @@ const READYZ: &[Check] =
     &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
 
 /// The endpoints.
-pub(crate) fn routes<B: Backend>(backend: B, quota: Option<u64>) -> Router {
+pub(crate) fn routes<B: Backend>(backend: B) -> Router {
     let mut routes = Router::new().route("/health", get(health::<B>));
     for (path, checks) in [("/livez", LIVEZ), ("/readyz", READYZ)] {
         let all = get(move |state, query| run::<B>(checks, state, query));
@@ -52,7 +45,7 @@ pub(crate) fn routes<B: Backend>(backend: B, quota: Option<u64>) -> Router {
             routes = routes.route(&format!("{path}/{}", check.name()), one);
         }
     }
-    routes.with_state(Checked { backend, quota })
+    routes.with_state(backend)
 }
 
 /// The endpoints of a member that has no node yet, as while it waits for other founders. A restart would not help it.
@@ -83,11 +76,8 @@ pub(super) fn starting_routes() -> Router {
 /// succeeds. `?serializable=true` leaves out the leader, and `?exclude=NOSPACE` that alarm and a full disk.
 ///
 /// A repaired member is not healthy until it votes, or a rollout would go on to stop a voter that the majority needs.
-async fn health<B: Backend>(
-    State(Checked { backend, quota }): State<Checked<B>>,
-    RawQuery(query): RawQuery,
-) -> Response {
-    health_answer(complaint(&backend, quota, &query.unwrap_or_default()).await)
+async fn health<B: Backend>(State(backend): State<B>, RawQuery(query): RawQuery) -> Response {
+    health_answer(complaint(&backend, &query.unwrap_or_default()).await)
 }
 
 fn health_answer(complaint: Option<String>) -> Response {
@@ -105,9 +95,9 @@ fn health_answer(complaint: Option<String>) -> Response {
 }
 
 /// Why `/health` fails, if it does.
-async fn complaint(backend: &impl Backend, quota: Option<u64>, query: &str) -> Option<String> {
+async fn complaint(backend: &impl Backend, query: &str) -> Option<String> {
     let vitals = backend.vitals();
-    for alarm in quota::alarms(backend.kv(), quota, vitals.member_id) {
+    for alarm in quota::alarms(backend.kv()) {
         let name = alarm.alarm().as_str_name();
         if !has_parameter(query, "exclude", name) {
             return Some(format!("ALARM {name}"));
@@ -151,7 +141,7 @@ async fn read(backend: &impl Backend) -> Result<(), Error> {
 /// Runs `checks`, except for those that `?exclude=` names. The answer lists them if one fails, or with `?verbose`.
 async fn run<B: Backend>(
     checks: &'static [Check],
-    State(checked): State<Checked<B>>,
+    State(backend): State<B>,
     RawQuery(query): RawQuery,
 ) -> Response {
     let query = query.unwrap_or_default();
@@ -161,7 +151,7 @@ async fn run<B: Backend>(
         if has_parameter(&query, "exclude", check.name()) {
             continue;
         }
-        match check.run(&checked).await {
+        match check.run(&backend).await {
             Ok(()) => report += &format!("[+]{} ok\n", check.name()),
             Err(reason) => {
                 is_healthy = false;
@@ -173,14 +163,6 @@ async fn run<B: Backend>(
     let is_verbose = form_urlencoded::parse(query.as_bytes()).any(|(name, _)| name == "verbose");
     if is_healthy && !is_verbose {
         report.clear();
-    }
-
-    // This is no failure: an upgrade that waits for each member to be ready would never get to the last one.
-    if checks == READYZ
-        && is_healthy
-        && let Some(reason) = level_warning::reason(&checked.backend).await
-    {
-        report += &format!("[!]{reason}\n");
     }
 
     let (status, body) = if is_healthy {
@@ -217,8 +199,7 @@ impl Check {
         }
     }
 
-    async fn run(self, checked: &Checked<impl Backend>) -> Result<(), CheckError> {
-        let Checked { backend, quota } = checked;
+    async fn run(self, backend: &impl Backend) -> Result<(), CheckError> {
         let id = backend.vitals().member_id;
         match self {
             Self::DataCorruption if backend.vitals().is_quarantined => Err(CheckError::Quarantined),
@@ -229,7 +210,7 @@ impl Check {
                 Err(CheckError::Read(Error::CannotFollow))
             }
             Self::DataCorruption => {
-                let alarms = quota::alarms(backend.kv(), *quota, id);
+                let alarms = quota::alarms(backend.kv());
                 let is_corrupt = alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt);
                 if is_corrupt { Err(CheckError::Corrupt) } else { Ok(()) }
             }

@@ -22,8 +22,8 @@ use crate::{
     version::{API_VERSION, CLUSTER_VERSION},
 };
 
-/// The endpoints. `quota` is the size of keys and values, in bytes, from which puts are refused.
-pub(crate) fn routes<B: Observed>(backend: B, api: Api<B>, quota: Option<u64>) -> Router {
+/// The endpoints.
+pub(crate) fn routes<B: Observed>(backend: B, api: Api<B>) -> Router {
     Router::new()
         .route("/version", get(version))
         .route("/v2", any(no_v2))
@@ -31,16 +31,16 @@ pub(crate) fn routes<B: Observed>(backend: B, api: Api<B>, quota: Option<u64>) -
         .route("/v2/{*path}", any(no_v2))
         .route("/debug/raft/status", get(raft_status::<B>))
         .with_state((backend.clone(), api))
-        .merge(monitoring_routes(backend, quota))
+        .merge(monitoring_routes(backend))
 }
 
 /// The endpoints for scrapers and probes, which are also served on ports of their own.
-pub(crate) fn monitoring_routes<B: Observed>(backend: B, quota: Option<u64>) -> Router {
+pub(crate) fn monitoring_routes<B: Observed>(backend: B) -> Router {
     let count = middleware::map_response_with_state(backend.clone(), count_health::<B>);
     Router::new()
         .route("/metrics", get(metrics::<B>))
         .with_state(backend.clone())
-        .merge(health::routes(backend, quota).route_layer(count))
+        .merge(health::routes(backend).route_layer(count))
 }
 
 /// These endpoints while the member has no node.

@@ -132,11 +132,6 @@ impl Metrics {
         &self.certificates
     }
 
-    /// The quota in bytes, if there is one.
-    pub(crate) const fn quota_bytes(&self) -> Option<u64> {
-        self.quota_bytes
-    }
-
     /// Counts the clients that are refused.
     pub(crate) const fn refused_clients(&self) -> &RefusalCounters {
         &self.refused_clients

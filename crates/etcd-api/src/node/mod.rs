@@ -40,12 +40,6 @@ use crate::{
 /// a cluster of one, where the node thread writes to disk itself, can it be blocked.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// The size of the frames that every release reads, in bytes.
-const COMMON_FRAME_BYTES: u64 = 16 << 20;
-
-/// An upper bound for the bytes that the headers of a proposal and of an append add to a command.
-const APPEND_OVERHEAD_BYTES: u64 = 2 << 10;
-
 /// The pause before a write is proposed again that a leader refused because it hands over.
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(10);
 
@@ -168,28 +162,6 @@ impl Node {
         }
     }
 
-    /// Refuses a command that a peer has said it cannot read (C10). In earlier releases, that depends on its flags.
-    async fn check_peers_can_read(&self, command: &Bytes) -> Result<(), Error> {
-        let frame = command.len() as u64 + APPEND_OVERHEAD_BYTES;
-        if frame <= COMMON_FRAME_BYTES {
-            return Ok(());
-        }
-
-        let links = self.status().await.ok_or(Error::Stopped)?.links;
-        let Some(link) = links.iter().find(|link| (1..frame).contains(&link.max_frame)) else {
-            return Ok(());
-        };
-
-        log::warn!(
-            target: "oarlock_server::api",
-            "refused a request of {} bytes, which member {:x} cannot read: upgrade that member, or raise its \
-             --max-request-bytes",
-            command.len(),
-            link.id
-        );
-        Err(Error::TooLarge)
-    }
-
     async fn conditions(&self) -> Conditions {
         let is_disk_stalled = self.status().await.is_some_and(|status| status.disk_stalled);
         let id = self.0.handle.id();
@@ -197,7 +169,7 @@ impl Node {
         let cluster = self.cluster();
         let peers = cluster.members().filter(|member| member.id != id);
         Conditions {
-            alarms: quota::alarms(self.kv(), self.0.metrics.quota_bytes(), id),
+            alarms: quota::alarms(self.kv()),
             is_disk_full: vitals.is_disk_full,
             is_disk_stalled,
             is_quarantined: vitals.is_quarantined,
@@ -221,7 +193,6 @@ impl Node {
 impl Backend for Node {
     async fn propose(&self, command: Bytes) -> Result<Reply, Error> {
         self.check_writable()?;
-        self.check_peers_can_read(&command).await?;
         let outcome = async {
             loop {
                 match self.0.handle.propose(command.clone()).await {

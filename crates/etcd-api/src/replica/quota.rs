@@ -6,8 +6,8 @@ use std::sync::{
 };
 
 use oarlock_kv::{
-    Level, Shared, Store,
-    pb::{AlarmMember, AlarmType, PutRequest, RequestOp, TxnRequest, request_op::Request},
+    Shared, Store,
+    pb::{AlarmMember, PutRequest, RequestOp, TxnRequest, request_op::Request},
 };
 
 /// The bytes of a lease, as etcd counts them.
@@ -19,18 +19,11 @@ const PUT_OVERHEAD_BYTES: u64 = 160;
 
 /// The approximate bytes that count towards the quota: keys, values, leases, users, roles, and the history that can
 /// still be read.
-///
-/// At level 0 there is no such history.
 pub fn used_bytes(store: &Store) -> u64 {
     let size = store.size();
-    match store.level() {
-        Level::NoHistory => size.live_bytes,
-        _ => {
-            let history = size.history_bytes.saturating_sub(size.pinned_bytes);
-            let leases = LEASE_BYTES * store.lease_count() as u64;
-            size.live_bytes + history + leases + store.users().bytes()
-        }
-    }
+    let history = size.history_bytes.saturating_sub(size.pinned_bytes);
+    let leases = LEASE_BYTES * store.lease_count() as u64;
+    size.live_bytes + history + leases + store.users().bytes()
 }
 
 /// The bytes that [`used_bytes`] counts for a key beyond those that it takes in a snapshot.
@@ -61,10 +54,7 @@ fn op_bytes(op: &RequestOp) -> u64 {
 
 /// The bytes that writes may still add to the store. A `quota` of `None` means no limit.
 pub(crate) fn free_bytes(store: &Shared, quota: Option<u64>) -> u64 {
-    let Some(quota) = quota else { return u64::MAX };
-    let (level, used) = store.with(|store| (store.level(), used_bytes(store)));
-    // At level 0 only a full store has an alarm, so no alarm would explain an earlier refusal.
-    if level < Level::History && used < quota { u64::MAX } else { quota.saturating_sub(used) }
+    quota.map_or(u64::MAX, |quota| quota.saturating_sub(store.with(used_bytes)))
 }
 
 /// The bytes that this member has reserved for its writes, and released again, since its start.
@@ -118,18 +108,7 @@ impl Drop for QuotaReservation {
     }
 }
 
-/// Whether the quota is used up. `None` means no limit.
-fn is_full(store: &Shared, quota: Option<u64>) -> bool {
-    quota.is_some_and(|quota| store.with(used_bytes) >= quota)
-}
-
 /// The alarms that are raised.
-///
-/// At level 0 no command raises them: each member has one of its own while it is full.
-pub(crate) fn alarms(store: &Shared, quota: Option<u64>, member_id: u64) -> Vec<AlarmMember> {
-    if store.with(Store::level) >= Level::History {
-        return store.with(|store| store.alarms().collect());
-    }
-    let alarm = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };
-    if is_full(store, quota) { vec![alarm] } else { Vec::new() }
+pub(crate) fn alarms(store: &Shared) -> Vec<AlarmMember> {
+    store.with(|store| store.alarms().collect())
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use oarlock_etcd_proto::etcdserverpb::{AlarmRequest, AlarmResponse, alarm_request::AlarmAction};
 use oarlock_kv::{
-    Level, Reply, Store,
+    Reply,
     pb::{AlarmChange, AlarmMember, AlarmType, command::Op},
 };
 use tokio::time::Instant;
@@ -32,10 +32,6 @@ impl<B: Backend> Api<B> {
     ) -> RpcResult<AlarmResponse> {
         let request = validated.request;
         let action = request.action();
-        if self.backend.kv().with(Store::level) < Level::History {
-            return self.alarms_at_level_0(action);
-        }
-
         if action == AlarmAction::Get {
             self.confirm(&validated).await?; // the read sees every answered write (O24)
             let asked = request.alarm();
@@ -55,24 +51,9 @@ impl<B: Backend> Api<B> {
         }
     }
 
-    /// Each member has an alarm of its own for as long as it is full, so there is nothing to raise or to clear.
-    fn alarms_at_level_0(&self, action: AlarmAction) -> RpcResult<AlarmResponse> {
-        let alarms = match action {
-            AlarmAction::Get => self.alarms(),
-            AlarmAction::Deactivate => Vec::new(),
-            AlarmAction::Activate => {
-                return Err(tonic::Status::unimplemented(
-                    "oarlock: alarms cannot be raised yet; listing them works",
-                ));
-            }
-        };
-        Ok(Response::new(AlarmResponse { header: self.header(), alarms }))
-    }
-
     /// The alarms that are raised.
     pub(super) fn alarms(&self) -> Vec<AlarmMember> {
-        let member_id = self.backend.vitals().member_id;
-        quota::alarms(self.backend.kv(), self.limits.quota_bytes, member_id)
+        quota::alarms(self.backend.kv())
     }
 
     /// The part of the quota that is free now.
@@ -96,8 +77,8 @@ impl<B: Backend> Api<B> {
         }
     }
 
-    /// Refuses a write whose `bytes` would exceed the quota. From level 1 on, the first refusal raises an alarm, as in
-    /// etcd. Then every member refuses puts until an operator clears the alarm.
+    /// Refuses a write whose `bytes` would exceed the quota. The first refusal raises an alarm, as in etcd. Then every
+    /// member refuses puts until an operator clears the alarm.
     async fn check_quota(&self, bytes: u64) -> Result<(), Error> {
         let store = self.backend.kv();
         let is_full = || quota::free_bytes(store, self.limits.quota_bytes) < bytes;
@@ -110,8 +91,7 @@ impl<B: Backend> Api<B> {
         let member_id = self.backend.vitals().member_id;
         let alarm = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };
         // One request raises the alarm. Others that come meanwhile only need the answer.
-        if store.with(Store::level) >= Level::History
-            && !self.alarms().contains(&alarm)
+        if !self.alarms().contains(&alarm)
             && let Ok(_raising) = self.raising.try_lock()
         {
             log::warn!(

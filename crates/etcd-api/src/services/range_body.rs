@@ -19,7 +19,7 @@ use bytes::{BufMut, Bytes};
 use hyper::body::Frame;
 use oarlock_grpc::{ConnectionBudget, MESSAGE_HEADER, ResponseMemory, trailers};
 use oarlock_kv::{
-    Level, Listing, PendingReply, ReadError, Reply, Store,
+    Listing, PendingReply, ReadError, Reply,
     pb::{RangeRequest, TxnRequest, TxnResponse},
 };
 use prost::Message;
@@ -122,11 +122,6 @@ impl<B: Backend> Api<B> {
 
     async fn measure(&self, request: &RangeRequest) -> Result<Option<Listing>, Error> {
         let store = self.backend.kv();
-        // At level 0 every write compacts, so slow clients would often lose their revision.
-        if store.with(Store::level) < Level::History {
-            return Ok(None);
-        }
-
         let Some(mut measuring) = store.list(request)? else { return Ok(None) };
         while measuring.step() == Ok(false) {
             tokio::task::yield_now().await;

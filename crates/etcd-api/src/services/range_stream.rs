@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use oarlock_grpc::trailers;
-use oarlock_kv::{Level, ListingParts, Store, pb::RangeRequest};
+use oarlock_kv::{ListingParts, pb::RangeRequest};
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::Status;
 
@@ -35,11 +35,6 @@ impl<B: Backend> Api<B> {
         }
 
         let store = self.backend.kv();
-        // At level 0 every write compacts, so a slow client would lose its revision. Clients then use `Range`.
-        if store.with(Store::level) < Level::History {
-            return Err(Status::unimplemented("oarlock: RangeStream needs machine level 1"));
-        }
-
         // The listing outlives the memory that was reserved for the request's buffer (S6).
         let request = RangeRequest {
             key: Bytes::copy_from_slice(&validated.request.key),

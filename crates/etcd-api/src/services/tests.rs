@@ -101,8 +101,7 @@ impl Served {
         let api = Api::new(fake.clone(), limits, stream_shutdown, backups, fake.user_access());
 
         let grpc = api.clone().routes();
-        let http = json(grpc.clone(), api.requests.clone())
-            .merge(health::routes(fake.clone(), limits.quota_bytes));
+        let http = json(grpc.clone(), api.requests.clone()).merge(health::routes(fake.clone()));
         let app = http::ClientRoutes::new(grpc, http, &access).both;
 
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");

@@ -6,7 +6,7 @@ use std::{
 };
 
 use oarlock_kv::{
-    Level, Refusal, Shared,
+    Refusal, Shared,
     pb::{Compaction, command::Op},
 };
 use tokio::time::{MissedTickBehavior, interval};
@@ -118,7 +118,7 @@ pub(crate) async fn auto_compact(backend: impl Backend, retention: Retention) {
     loop {
         ticks.tick().await;
         let now = start.elapsed();
-        let Some(seen) = measure_history(backend.kv(), backend.purger()).await else { continue };
+        let seen = measure_history(backend.kv(), backend.purger()).await;
         let due = compactor.due(now, seen);
         let Some(revision) = due.filter(|_| backend.vitals().is_leader()) else { continue };
         let Ok(entry) = own_command(Op::Compaction(Compaction { revision })) else { continue };
@@ -143,19 +143,19 @@ pub(crate) async fn auto_compact(backend: impl Backend, retention: Retention) {
     }
 }
 
-/// Measures the history. `None` at level 0, which has no history.
-async fn measure_history(store: &Shared, purger: &Purger) -> Option<HistorySize> {
+/// Measures the history.
+async fn measure_history(store: &Shared, purger: &Purger) -> HistorySize {
     // Otherwise compacted versions that are not freed yet would count as history, and cause another compaction.
     purger.free_all().await;
     store.with(|store| {
         let size = store.size();
         let history_bytes = size.history_bytes.saturating_sub(size.pinned_bytes);
-        (store.level() >= Level::History).then(|| HistorySize {
+        HistorySize {
             revision: store.revision(),
             compacted: store.compacted(),
             history_bytes,
             live_bytes: quota::used_bytes(store) - history_bytes,
-        })
+        }
     })
 }
 
@@ -224,7 +224,7 @@ mod tests {
         assert_eq!(first, [(34, 1020), (51, 2040)], "the older half, though it is younger");
     }
 
-    /// A cluster of preview 1 may have nine tenths of its quota in keys that it overwrites all day.
+    /// A cluster may have nine tenths of its quota in keys that it overwrites all day.
     #[test]
     fn history_does_not_fill_what_many_live_keys_leave_of_the_quota() {
         let (quota, live_bytes) = (10_000, 9_000);
@@ -246,7 +246,7 @@ mod tests {
         }
         let compaction = Op::Compaction(Compaction { revision: 500 });
         shared.apply(&compaction, Answer::Unwanted).expect("an earlier revision");
-        let seen = measure_history(&shared, &Purger::new(shared.clone())).await.expect("level 1");
+        let seen = measure_history(&shared, &Purger::new(shared.clone())).await;
         assert_eq!((seen.revision, seen.compacted), (501, 500));
         assert!(seen.history_bytes < 3000, "{seen:?}: more than two old versions");
     }

@@ -5,10 +5,7 @@
 
 use std::time::Duration;
 
-use oarlock_kv::{
-    Level,
-    pb::{AlarmChange, AlarmMember, AlarmType, command::Op},
-};
+use oarlock_kv::pb::{AlarmChange, AlarmMember, AlarmType, command::Op};
 use oarlock_raftnode::status::Difference;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -57,7 +54,7 @@ pub(crate) async fn raise_alarms(
     }
 }
 
-/// The alarms for `difference` that are not raised yet. Removed members need none. At level 0 no alarm can be raised.
+/// The alarms for `difference` that are not raised yet. Removed members need none.
 fn missing(backend: &impl Backend, difference: &Difference) -> Vec<AlarmMember> {
     let cluster = backend.cluster();
     // As in etcd, member 0 stands for the whole cluster if the damaged member cannot be identified.
@@ -66,9 +63,6 @@ fn missing(backend: &impl Backend, difference: &Difference) -> Vec<AlarmMember> 
         members => members.iter().copied().filter(|id| cluster.member(*id).is_some()).collect(),
     };
     backend.kv().with(|store| {
-        if store.level() < Level::History {
-            return Vec::new();
-        }
         let raised: Vec<AlarmMember> = store.alarms().collect();
         members
             .into_iter()

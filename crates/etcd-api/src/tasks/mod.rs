@@ -3,7 +3,6 @@
 pub(crate) mod catch_up;
 pub(crate) mod compaction;
 pub(crate) mod corruption;
-pub(crate) mod level_warning;
 pub(crate) mod quota_warning;
 pub(crate) mod readiness;
 pub(crate) mod shedding;

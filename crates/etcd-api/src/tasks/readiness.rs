@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use oarlock_kv::Level;
 
-use crate::{error::Error, node::Backend};
+use crate::node::Backend;
 
 /// The pause between two checks. An embedded member's first call waits for them.
 const PAUSE: Duration = Duration::from_millis(2);
@@ -33,10 +33,5 @@ async fn probe(backend: &impl Backend) -> bool {
         return false;
     }
 
-    match backend.need_machine_level(Level::History as u32).await {
-        Ok(()) => true,
-        // A cluster that is held back serves all that it ever will, and the log names what is missing.
-        Err(Error::Level(error)) => !error.held_back_by.is_empty(),
-        Err(_) => false,
-    }
+    backend.need_machine_level(Level::History as u32).await.is_ok()
 }

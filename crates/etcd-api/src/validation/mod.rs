@@ -13,8 +13,6 @@
 mod caller;
 pub(crate) use caller::{Caller, Token, requires_leader};
 
-mod level_0;
-
 mod rights;
 use rights::UsersCache;
 pub(crate) use rights::{KnownUsers, Principal, is_about_caller};
@@ -25,7 +23,8 @@ pub(crate) use rules::{Rules, StreamOf, is_serializable};
 mod watch_limits;
 pub(crate) use watch_limits::{ConnectionWatches, WatchShare};
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use oarlock_grpc::LimitWarning;
 use oarlock_kv::{Level, Shared, Store};
@@ -54,6 +53,8 @@ pub(crate) struct Validator {
     access: UserAccess,
     /// The commit index at the start.
     replay_end: u64,
+    /// Whether the store was seen at machine level 1 or above. Levels never fall, so requests need not lock it again.
+    has_floor: AtomicBool,
     /// The operations that large transactions may still have.
     operations: Semaphore,
     /// The type and the remote address of each request so far.
@@ -80,8 +81,6 @@ pub(crate) struct MemberState {
     /// Whether the member has yet to catch up after its start, with the same risk.
     pub(crate) is_behind: bool,
     pub(crate) users: Arc<KnownUsers>,
-    /// Read on demand, so that other requests than transactions do not wait for the store's lock here.
-    level: OnceLock<Level>,
 }
 
 impl Validator {
@@ -92,6 +91,7 @@ impl Validator {
             users: UsersCache::new(&store),
             access,
             replay_end: backend.vitals().committed,
+            has_floor: AtomicBool::new(false),
             store,
             operations: Semaphore::new(MAX_OPERATIONS),
             #[cfg(test)]
@@ -132,6 +132,11 @@ impl Validator {
         if needs.own_state && member.is_behind {
             // The state may be from before the users were enabled (U10).
             return Err(request.refusal_before_catch_up(member));
+        }
+
+        // A member that is behind may only have yet to apply the level.
+        if needs_healthy_member && !member.is_behind && self.is_below_floor() {
+            return Err(Error::TimedOut);
         }
 
         // A malformed request is reported first, as in etcd, unless it is costly to check.
@@ -181,8 +186,14 @@ impl Validator {
         self.access.caught_up.wait().await;
     }
 
-    fn level(&self, member: &MemberState) -> Level {
-        *member.level.get_or_init(|| self.store.with(Store::level))
+    /// Whether the data is still at machine level 0, from which its next leader raises it (L10).
+    fn is_below_floor(&self) -> bool {
+        if self.has_floor.load(Ordering::Relaxed) {
+            return false;
+        }
+        let has_floor = self.store.with(Store::level) >= Level::History;
+        self.has_floor.fetch_or(has_floor, Ordering::Relaxed);
+        !has_floor
     }
 }
 
@@ -193,14 +204,7 @@ impl MemberState {
         let is_learner =
             backend.cluster().member(vitals.member_id).is_some_and(|own| own.is_learner);
         let is_replaying = vitals.applied < validator.replay_end;
-        Self {
-            vitals,
-            is_learner,
-            is_replaying,
-            is_behind,
-            users: validator.users(),
-            level: OnceLock::new(),
-        }
+        Self { vitals, is_learner, is_replaying, is_behind, users: validator.users() }
     }
 
     /// Whether a request has to wait for a newer state, and is not refused anyway.

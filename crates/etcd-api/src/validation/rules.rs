@@ -7,7 +7,7 @@ use oarlock_etcd_proto::{
     v3lockpb as lock,
 };
 use oarlock_kv::{
-    Level, Shared,
+    Shared,
     auth::Access,
     check_delete_range, check_put, check_range, check_txn, is_read_only,
     pb::{RequestOp, request_op::Request, watch_request::RequestUnion},
@@ -16,7 +16,7 @@ use oarlock_kv::{
 use oarlock_membership::check_peer_url;
 use oarlock_transport::check_peer_urls;
 
-use super::{MemberState, Principal, Validator, level_0};
+use super::{MemberState, Principal, Validator};
 use crate::error::Error;
 
 /// The longest lease in seconds, as in etcd.
@@ -260,12 +260,8 @@ impl Rules for pb::TxnRequest {
         self.success.iter().chain(&self.failure).map(operations_of).sum()
     }
 
-    fn check(&self, validator: &Validator, member: &MemberState) -> Result<(), Error> {
-        check_txn(self, validator.limits.max_txn_ops)?;
-        if validator.level(member) < Level::History {
-            level_0::check_txn(self, validator.limits.max_txn_ops)?;
-        }
-        Ok(())
+    fn check(&self, validator: &Validator, _: &MemberState) -> Result<(), Error> {
+        Ok(check_txn(self, validator.limits.max_txn_ops)?)
     }
 
     fn check_cost(&self, store: &Shared) -> Result<(), Error> {

@@ -5,6 +5,8 @@ use std::{path::PathBuf, time::Duration};
 use clap::{ArgAction::Set, Args, Parser, Subcommand, ValueEnum, builder::PossibleValue};
 use oarlock_membership::Levels;
 
+use crate::levels::parse_max_levels;
+
 mod demand;
 mod etcd_flags;
 mod file;
@@ -236,9 +238,9 @@ pub struct ServeFlags {
     #[arg(help_heading = STORAGE)]
     pub(crate) snapshot_catchup_entries: Option<u64>,
     /// The highest levels that this member reads. While one member (in a new cluster: every member) has such a limit,
-    /// the cluster's data stays at these levels, so that all members can go back to an earlier version. A new cluster
-    /// begins at 1.1, or at this limit if it is lower [default: all that this version reads].
-    #[arg(long, value_name = "LIBRARY.MACHINE")]
+    /// the cluster's data stays at these levels, so that all members can go back to an earlier version. The lowest limit
+    /// is 7.1 [default: all that this version reads].
+    #[arg(long, value_name = "LIBRARY.MACHINE", value_parser = parse_max_levels)]
     #[arg(help_heading = CLUSTERING)]
     pub(crate) max_levels: Option<Levels>,
     /// Refuse puts when keys, values and their history take this many bytes; 0 means 2 GiB, and a negative value

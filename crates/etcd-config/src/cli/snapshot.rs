@@ -5,6 +5,8 @@ use std::{fmt, path::PathBuf, time::Duration};
 use clap::{ArgAction::Set, Args, Subcommand, ValueEnum, builder::NonEmptyStringValueParser};
 use oarlock_membership::Levels;
 
+use crate::levels::parse_max_levels;
+
 use super::{DEFAULT_BUMP, TailChoice, UNSAFE, go};
 
 /// Backups, in etcd's format: from an oarlock or an etcd, and for either.
@@ -204,9 +206,9 @@ pub struct RestoreFlags {
     #[arg(value_name = "BOOL", default_missing_value = "true", default_value = "false")]
     #[arg(help_heading = UNSAFE)]
     pub without_users: bool,
-    /// The limit with which the member will be started. The restore is refused if the backup needs more: 1.1, or 1.3
-    /// with users or roles.
-    #[arg(long, value_name = "LIBRARY.MACHINE")]
+    /// The limit with which the member will be started. The restore is refused if the backup needs more: 7.3 with
+    /// users or roles.
+    #[arg(long, value_name = "LIBRARY.MACHINE", value_parser = parse_max_levels)]
     pub max_levels: Option<Levels>,
     /// Has no effect: the data is not mapped.
     #[arg(long, value_name = "BYTES", hide = true)]

@@ -280,7 +280,7 @@ impl<M: Machines> Groups<M> {
                 }
             }
             LifecycleKind::RivalWon => self.yield_to_rival(message),
-            LifecycleKind::Gone | LifecycleKind::Needed | LifecycleKind::NotNeeded => {
+            LifecycleKind::Gone | LifecycleKind::NotNeeded => {
                 self.handle_answer(message);
             }
             LifecycleKind::Committed => {}

@@ -63,9 +63,8 @@ pub(super) struct Leaver {
     covered: u64,
     /// The most advanced final proof received from the host of a destroyed peer.
     final_proof: Option<Proof>,
-    /// The peers whose last answer was `Gone`, and those whose last answer was `Needed`.
+    /// The peers whose last answer was `Gone`.
     gone: BTreeSet<u64>,
-    needed_by: BTreeSet<u64>,
 }
 
 impl Leaver {
@@ -88,10 +87,6 @@ impl Leaver {
 
     pub(super) const fn gone(&self) -> &BTreeSet<u64> {
         &self.gone
-    }
-
-    pub(super) const fn needed_by(&self) -> &BTreeSet<u64> {
-        &self.needed_by
     }
 
     /// Returns the number of visits, including this one.
@@ -118,12 +113,10 @@ impl Leaver {
 
     /// Replaces a peer's earlier answer.
     pub(super) fn handle_answer(&mut self, peer: u64, answer: LifecycleKind) {
-        self.gone.remove(&peer);
-        self.needed_by.remove(&peer);
-        match answer {
-            LifecycleKind::Gone => _ = self.gone.insert(peer),
-            LifecycleKind::Needed => _ = self.needed_by.insert(peer),
-            _ => {}
+        if answer == LifecycleKind::Gone {
+            self.gone.insert(peer);
+        } else {
+            self.gone.remove(&peer);
         }
     }
 

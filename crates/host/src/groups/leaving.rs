@@ -207,8 +207,7 @@ impl<M: Machines> Groups<M> {
         let is_released = leaver.knows_commits(&replica)
             || is_alone_and_done(&node, &replica)
             || (vitals.is_quarantined && has_applied_log);
-        let is_needed = leaver.needed_by().iter().any(|peer| !is_gone(*peer));
-        let awaits_majority = may_have_majority && (!is_released || is_needed);
+        let awaits_majority = may_have_majority && !is_released;
         if is_paused || awaits_majority {
             return obstacle.or(Some(Awaited::Majority { hosts: hosts_of(others) }));
         }

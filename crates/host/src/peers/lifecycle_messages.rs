@@ -37,16 +37,14 @@ pub(crate) enum LifecycleKind {
     /// The group is deleted. A host without a member of the group ignores this message. It carries the stored proof
     /// of the sender's destroyed member, if any.
     Deleted = 3,
-    /// The sender is about to leave, and attaches its proof. The answer is `Gone`, `Needed` or `NotNeeded`.
+    /// The sender is about to leave, and attaches its proof. The answer is `Gone` or `NotNeeded`.
     Leaving = 4,
     /// Like `Leaving`, and the reason is that the group is deleted.
     LeavingDeleted = 5,
     /// The queried member is not on its host, or has stopped for its removal. That member's stored proof is
     /// attached, if there is one.
     Gone = 6,
-    /// The member that was asked still needs the leaving one. Only previews 7 to 11 send this, for a voter that they
-    /// last met on a release without proofs.
-    Needed = 7,
+    /// The queried member runs. The number 7 is reserved.
     NotNeeded = 8,
     /// Answers an invitation: the child has had a leader under its other id, so the receiver's member is removed.
     RivalWon = 9,

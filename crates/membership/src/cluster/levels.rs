@@ -69,7 +69,7 @@ impl fmt::Display for Levels {
 
 /// The text is not `LIBRARY.MACHINE`, two numbers with a dot between them.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not LIBRARY.MACHINE, two numbers such as 1.0")]
+#[error("{0:?} is not LIBRARY.MACHINE, two numbers such as 7.4")]
 pub struct ParseLevelsError(String);
 
 crate::debug::debug_as_message!(ParseLevelsError);

@@ -78,7 +78,7 @@ pub trait Runtime: Send + Sync + 'static {
         true
     }
 
-    /// The lowest index of a snapshot for a member that [joins by one](crate::Config::join_by_snapshot), at most the
+    /// The lowest index of a snapshot for a member that joins by one, at most the
     /// applied index. If the newest is older, the leader takes another. Defaults to 0.
     fn min_join_index(&self) -> u64 {
         0

@@ -322,6 +322,7 @@ impl NodeSetup {
         if self.dir.as_os_str().is_empty() {
             return Err(SetupError::NoDirectory);
         }
+        self.config.validate().map_err(StartError::from)?;
 
         let level = machine.max_level();
         let levels = supported_levels(level).lower(self.max_levels());
@@ -385,9 +386,7 @@ impl NodeSetup {
         check(&log, recovered.reached_levels()).map_err(SetupError::Check)?;
         let transport = self.bind(recovered.identity())?;
 
-        let waits_for_founders = self.config.wait_for_founders.unwrap_or(false);
-        let config =
-            self.config.clone().max_levels(self.max_levels()).wait_for_founders(waits_for_founders);
+        let config = self.config.clone().max_levels(self.max_levels());
         let config = config.founding_delay(Duration::ZERO); // the start has listened
 
         let has_tls = self.url.starts_with("https://");

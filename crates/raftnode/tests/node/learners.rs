@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use oarlock_raftnode::NodeBuilder;
 use oarlock_raftnode::bootstrap::{Boot, Recovered, Standalone, boot, bootstrap_from_backup};
 use oarlock_raftnode::error::{ChangeMembersError, StartError};
 use oarlock_raftnode::membership::{Change, ChangeError, UncommittedTail};
 use oarlock_raftnode::storage::{MemSnapshots, MemStore};
 use oarlock_raftnode::transport::TcpTransport;
-use oarlock_raftnode::{Levels, NodeBuilder};
 
 use crate::support::{Journal, Node, TestCluster, WAIT_TIMEOUT, config, member, wait_for};
 
@@ -126,15 +126,6 @@ fn the_snapshot_of_a_backup_does_not_reset_the_limit() {
     cluster.crash(ids[0]);
     cluster.restart(ids[0]);
     assert_eq!(cluster.handle(ids[0]).cluster().max_learners(), 3);
-}
-
-#[test]
-fn a_limit_in_an_entry_needs_its_level() {
-    let cluster = TestCluster::new(1, config().max_learners(2).max_levels(Levels::new(3, 0)));
-    match cluster.handle(cluster.ids()[0]).change_members(Change::AddLearner(member(7))).wait() {
-        Err(ChangeMembersError::Level(error)) => assert_eq!(error.needed.library, 4),
-        other => panic!("proposed below its level: {other:?}"),
-    }
 }
 
 #[test]

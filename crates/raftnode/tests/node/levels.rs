@@ -7,7 +7,7 @@ use std::time::Duration;
 use oarlock_raftnode::apply::{ApplyQueue, Step};
 use oarlock_raftnode::bootstrap::{Boot, BootError, Standalone, boot};
 use oarlock_raftnode::error::StartError;
-use oarlock_raftnode::levels::LIBRARY;
+use oarlock_raftnode::levels::{FLOOR, LIBRARY};
 use oarlock_raftnode::membership::{Cluster, UncommittedTail};
 use oarlock_raftnode::raft::eraftpb::{EntryType, HardState};
 use oarlock_raftnode::storage::{LogBatch, LogStore, MemSnapshots, MemStore, convert};
@@ -187,11 +187,11 @@ fn one_member_with_a_cap_holds_the_levels_back() {
     let network = MemNetwork::new(2);
     let mut members = bootstrap(&founders(&["a", "b"]), &[2, 0], &network);
     members[1].stop();
-    let capped = config().max_levels(Levels { library: 1, machine: 1 });
+    let capped = config().max_levels(Levels::new(FLOOR, 1));
     members[1].start(2, capped.clone(), &Boot::Restart, &network).expect("it starts");
-    wait_for_levels(&members, Levels { library: 1, machine: 1 });
+    wait_for_levels(&members, Levels::new(FLOOR, 1));
     let status = members[1].node().level_status();
-    assert_eq!(status.reads, Levels { library: 1, machine: 1 }, "what it says");
+    assert_eq!(status.reads, Levels::new(FLOOR, 1), "what it says");
     members[1].stop();
     members[1].start(2, config(), &Boot::Restart, &network).expect("it starts");
     wait_for_levels(&members, Levels { library: LIBRARY, machine: 2 });
@@ -416,7 +416,8 @@ fn a_joiner_without_a_cap_starts_at_the_levels_of_its_cluster() {
 
 #[test]
 fn a_joiner_that_is_capped_below_its_cluster_is_refused_with_advice_on_both_sides() {
-    let (founder, joiner) = joined_with(config().max_levels(Levels::ZERO), &MemNetwork::new(1));
+    let (founder, joiner) =
+        joined_with(config().max_levels(Levels::new(FLOOR, 0)), &MemNetwork::new(1));
     for member in [&founder, &joiner] {
         let links = || member.node().status().links.into_iter();
         let refused = wait_for("a refusal", || links().find_map(|link| link.refused));

@@ -2,32 +2,15 @@
 
 use oarlock_membership::Levels;
 
-use crate::exit::{Failure, Kind};
-
 /// The levels of a new cluster, empty or from a backup: the lowest with history and leases. It is then upgraded to what
 /// its members read.
 ///
 /// They are part of the cluster's id, so no later version may change them: its founders would derive another one.
 pub(crate) const LEVELS: Levels = Levels::new(1, 1);
 
-/// All levels at which a server bootstraps, ascending: those of earlier releases, and what `--max-levels` leaves
-/// of [`LEVELS`]. Library level 0 has no entry that could name a machine level.
+/// All levels at which a server's cluster may have been bootstrapped, ascending. A founder without data knows its
+/// cluster under each of their ids.
 pub(crate) const POSSIBLE: [Levels; 3] = [Levels::ZERO, Levels::new(1, 0), LEVELS];
-
-/// The levels at which the first founder begins.
-pub(crate) fn levels(max_levels: Levels) -> Levels {
-    POSSIBLE.into_iter().rfind(|levels| max_levels.covers(*levels)).unwrap_or_default()
-}
-
-/// The failure of a founder whose fellows have begun at `levels`, above its `--max-levels`.
-pub(crate) fn above_cap(levels: Levels, max_levels: Levels) -> Failure {
-    let error = format_args!(
-        "the other founders have begun at level {levels}, which --max-levels={max_levels} does not allow"
-    );
-    let help =
-        "start without --max-levels; to bootstrap at a lower level, give the flag to every founder";
-    Failure::new(Kind::Usage, error).help(help)
-}
 
 #[cfg(test)]
 mod tests {
@@ -41,6 +24,7 @@ mod tests {
     use oarlock_transport::{QueryError, TcpOptions, TcpTransport};
 
     use super::*;
+    use crate::exit::{Failure, Kind};
 
     const OLD: Levels = Levels::ZERO;
 
@@ -103,38 +87,28 @@ mod tests {
     }
 
     /// The id of the cluster that the member `a` bootstraps. It is derived from the levels too.
-    fn bootstrap(max_levels: Levels, answers: [Option<Cluster>; 2]) -> Result<u64, Failure> {
+    fn bootstrap(answers: [Option<Cluster>; 2]) -> Result<u64, Failure> {
         let urls = ["a", "b", "c"].map(|name| format!("http://{name}:1"));
         let intent = Intent {
             token: "t".into(),
             founding_delay: Duration::ZERO,
-            bootstrap_levels: levels(max_levels),
+            bootstrap_levels: LEVELS,
             adoptable_levels: POSSIBLE.into(),
-            ..Intent::new(Goal::Found, &urls[0], &urls, max_levels)
+            ..Intent::new(Goal::Found, &urls[0], &urls, Levels::ALL)
         };
         let dir = tempfile::tempdir().expect("a directory");
         let port =
             TcpPort(|identity| TcpTransport::bind(identity, "127.0.0.1:0", TcpOptions::new()));
         let started =
             block_on(Start::new(intent, &mut Founder(dir.path()), &Peers(answers), &port).run());
-        match started.map_err(SetupError::from) {
-            Ok(started) => Ok(started.recovered.cluster.id()),
-            Err(SetupError::Level { needed, reads }) => Err(above_cap(needed, reads)),
-            Err(error) => Err(error.into()),
-        }
+        Ok(started.map_err(SetupError::from)?.recovered.cluster.id())
     }
 
     #[test]
-    fn the_first_founder_begins_with_leases_unless_it_is_capped() {
+    fn the_first_founder_begins_with_leases() {
         assert_eq!(LEVELS.to_string(), "1.1", "in this and every later version");
-        for (cap, expected) in [("9.9", "1.1"), ("3.0", "1.0"), ("0.1", "0.0"), ("0.0", "0.0")] {
-            let cluster =
-                bootstrap(cap.parse().expect("levels"), [None, None]).expect("no objection");
-            assert_eq!(
-                cluster,
-                founders("t").bootstrapped_at(expected.parse().expect("levels")).id()
-            );
-        }
+        let cluster = bootstrap([None, None]).expect("no objection");
+        assert_eq!(cluster, founders("t").bootstrapped_at(LEVELS).id());
     }
 
     #[test]
@@ -145,21 +119,19 @@ mod tests {
             ([answer(LEVELS, &[]), answer(OLD, &[])], OLD),
             ([answer(LEVELS, &["b"]), answer(OLD, &[])], LEVELS),
         ] {
-            let cluster = bootstrap(Levels::ALL, answers).expect("the same cluster");
+            let cluster = bootstrap(answers).expect("the same cluster");
             assert_eq!(cluster, founders("t").bootstrapped_at(expected).id(), "L11");
         }
-        let capped = bootstrap(OLD, [answer(LEVELS, &[]), None]).expect_err("above its cap");
-        assert!(capped.text().contains("--max-levels=0.0"), "{}", capped.text());
     }
 
     #[test]
     fn a_wiped_member_is_refused_at_whichever_levels_its_cluster_began() {
-        for (levels, cap) in [(LEVELS, Levels::ALL), (OLD, Levels::ALL), (LEVELS, OLD)] {
+        for levels in POSSIBLE {
             let answers = [answer(OLD, &["b"]), answer(levels, &["a"])];
-            let refused = bootstrap(cap, answers).expect_err("it has run before");
+            let refused = bootstrap(answers).expect_err("it has run before");
             assert!(refused.text().contains("already been bootstrapped"), "{}", refused.text());
         }
-        let strangers = bootstrap(Levels::ALL, [Some(founders("other")), None]);
+        let strangers = bootstrap([Some(founders("other")), None]);
         assert_eq!(strangers.expect_err("another token").kind(), Kind::NotMember);
     }
 }

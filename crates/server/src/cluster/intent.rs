@@ -26,7 +26,7 @@ pub(crate) fn of(config: &Config) -> Intent {
         urls: own_urls(config),
         members: config.initial_cluster.clone(),
         token: config.token.clone(),
-        bootstrap_levels: bootstrap::levels(config.max_levels),
+        bootstrap_levels: bootstrap::LEVELS,
         adoptable_levels: bootstrap::POSSIBLE.into(),
         reads: supported_levels(MAX_LEVEL).lower(config.max_levels),
         is_server: true,
@@ -86,7 +86,7 @@ pub(crate) fn check_without_data(config: &Config) -> Result<(), Failure> {
         }
         _ => Ok(()),
     };
-    checked.map_err(|error| in_terms_of_flags(config, goal, error))
+    checked.map_err(|error| in_terms_of_flags(config, error))
 }
 
 /// The failure for a start with this `goal` that was refused.
@@ -94,7 +94,7 @@ pub(crate) fn failure(config: &Config, goal: Goal, refused: Refused<Failure>) ->
     let failure = match refused.cause {
         Cause::Program(failure) => failure,
         // The start has already repaired what it could.
-        Cause::Setup(error) => in_terms_of_flags(config, goal, error).repairable(false),
+        Cause::Setup(error) => in_terms_of_flags(config, error).repairable(false),
     };
 
     // A member without peers has nobody to be replaced by, so the advice for its damage stays.
@@ -109,11 +109,8 @@ pub(crate) fn failure(config: &Config, goal: Goal, refused: Refused<Failure>) ->
     }
 }
 
-fn in_terms_of_flags(config: &Config, goal: Goal, error: SetupError) -> Failure {
+fn in_terms_of_flags(config: &Config, error: SetupError) -> Failure {
     match error {
-        SetupError::Level { needed, .. } if goal == Goal::Found => {
-            bootstrap::above_cap(needed, config.max_levels)
-        }
         SetupError::NothingToRescue { .. } => force::no_data(config),
         SetupError::Unwelcome(_) => Failure::from(error).at(&config.data_dir, None),
         SetupError::AloneBesideOther { .. } => {

@@ -1,5 +1,6 @@
 //! Starts a node from flags and a data directory.
 
+use oarlock_etcd_config::FLOOR;
 use std::{sync::Arc, time::Duration};
 
 use oarlock_admission::setup::{Cause, Damage, JoinHandler, Program, Start, Started};
@@ -8,7 +9,6 @@ use oarlock_etcd_api::{
     CommandResult, KvMachine, Metrics, NodeParts, TokenKind, Tokens, changes_users, is_compaction,
 };
 use oarlock_etcd_config::{Config, respell};
-use oarlock_membership::Levels;
 use oarlock_raftnode::storage::{LogStore, WalStore};
 use oarlock_raftnode::{NodeBuilder, NodeHandle, bootstrap::Recovered};
 use oarlock_transport::{Identity, TcpOptions, TcpTransport};
@@ -119,8 +119,7 @@ fn run(
         .map_err(|error| Failure::from_error(Kind::Io, &error))?;
     let transport = Arc::new(transport);
 
-    // A cluster at 0.0 may have founders of preview 1.
-    let node_config = node_config(config).wait_for_founders(recovered.levels() == Levels::ZERO);
+    let node_config = node_config(config);
     let request_timeout = node_config.effective_request_timeout();
     let commit = recovered.hard_state.commit;
     let is_unexpectedly_alone = recovered.is_sole_founder() && !config.other_peer_urls().is_empty();
@@ -183,6 +182,7 @@ pub(super) fn node_config(config: &Config) -> oarlock_raftnode::Config {
         .founding_delay(Duration::ZERO) // the start has listened
         .sync_commits_of(changes_users) // a restart serves no state from before its users (U10)
         .frees_space(is_compaction)
+        .min_machine_level(FLOOR.machine)
         .max_levels(config.max_levels)
         .max_learners(config.max_learners)
         .comparison_interval(config.corrupt_check)

@@ -54,7 +54,7 @@ fn leases_keep_their_remaining_time_and_their_renewals_when_all_members_are_kill
 #[test]
 fn the_flag_names_the_members_that_hold_its_level_back() {
     scenario("lease-checkpoints-held-back", |scratch| {
-        let cluster = Cluster::start_with(scratch, 1, &[FLAG, "--max-levels=4.3"])?;
+        let cluster = Cluster::start_with(scratch, 1, &[FLAG, "--max-levels=7.3"])?;
         let warning = || {
             let log = cluster.members[0].log_text();
             log.lines()

@@ -15,7 +15,6 @@ mod founders;
 mod incidents;
 mod kubernetes;
 mod last_copy;
-mod level_0;
 mod limits;
 mod memory;
 mod metrics;

@@ -145,7 +145,7 @@ fn a_restore_skips_revisions_unless_it_is_told_not_to() {
 
 #[test]
 fn a_rescue_skips_revisions_once_and_for_every_later_member() {
-    for cap in ["--max-levels=9.9", "--max-levels=0.0"] {
+    for cap in ["--max-levels=9.9", "--max-levels=7.1"] {
         scenario("rescue bumps", |scratch| {
             let mut cluster = Cluster::start_with(scratch, 2, &[cap])?;
             let last = cluster.client(0)?.put("k", "v")?;

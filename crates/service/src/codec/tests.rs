@@ -158,7 +158,7 @@ fn migrations_and_migrated_snapshots_keep_their_bytes() {
 
     let snapshot = |migrated| {
         let mut spool = io::Cursor::new(Vec::new());
-        write_state(&S::default(), None, Form { needed: 3, migrated, may_nest: true }, &mut spool)
+        write_state(&S::default(), None, Form { needed: 3, migrated }, &mut spool)
             .expect("no disk")
             .expect("a healthy state");
         let bytes = spool.into_inner();
@@ -491,18 +491,17 @@ fn nested_options_keep_their_bytes_and_wait_for_their_level() {
         fn apply(&mut self, (): ()) {}
     }
     let job = Job(Some(serde_json::Value::Null), Some(Some(())), None);
-    let write = |migrated, may_nest| {
+    let write = |migrated| {
         let mut spool = io::Cursor::new(Vec::new());
-        let written = write_state(&job, None, Form { needed: 0, migrated, may_nest }, &mut spool);
+        let written = write_state(&job, None, Form { needed: 0, migrated }, &mut spool);
         written.expect("no disk").map(|()| spool.into_inner())
     };
-    assert!(matches!(write(0, false), Err(CodecError::Nested)), "V4");
 
     let nested_header = &b"\x03\0\0\0\0\0\0\0\0"[..];
     let nested_and_migrated_header = b"\x04\0\0\0\0\0\0\0\0\x02\0\0\0";
     let encoded_job = b"\x93\xd4S\x01\xd4S\x02\xc0";
     for (migrated, header) in [(0, nested_header), (2, nested_and_migrated_header)] {
-        let bytes = write(migrated, true).expect("V4: it comes back");
+        let bytes = write(migrated).expect("V4: it comes back");
         assert_eq!(bytes, [header, encoded_job].concat());
         let (stored, read) = decode_state::<Job>(&bytes).expect("it decodes");
         assert_eq!((&stored.value, read), (&job, migrated));

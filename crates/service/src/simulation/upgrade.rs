@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use fastrand::Rng;
-use oarlock_raftnode::{Bytes, Committed, Levels, SnapshotId, StateMachine};
+use oarlock_raftnode::{Bytes, Committed, SnapshotId, StateMachine};
 
 use super::{SimulationError, is_same, panic_text, shown, shown_apart};
 use crate::machine::{Machine, is_unknown_migration};
@@ -269,7 +269,6 @@ impl<S: Service> Member<S> {
     fn new(level: u32) -> Self {
         let mut machine = Machine::new(&std::env::temp_dir());
         machine.level_changed(level);
-        machine.shared.versions.follow_library(Levels::ALL);
         Self { machine, level }
     }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
-use oarlock_raftnode::{ApplyError, Bytes, Committed, Levels, SnapshotId, StateMachine};
+use oarlock_raftnode::{ApplyError, Bytes, Committed, SnapshotId, StateMachine};
 
 use super::program::{PROGRAM, Program, Record, State};
 use crate::codec;
@@ -70,7 +70,7 @@ impl<const V: u32, const LIST: usize, const GONE: u32> Running<V, LIST, GONE> {
     fn start(data: Data) -> Result<Self, ApplyError> {
         let (mut machine, reached) = (Machine::new(Path::new("")), data.reached());
         machine.shared.is_upgrade.store(reached < V, Relaxed);
-        machine.shared.versions.follow_library(Levels::ALL);
+
         machine.level_changed(data.level);
         if let Some(snapshot) = &data.snapshot {
             machine.restore(SnapshotId::default(), &mut &snapshot[..])?;

@@ -4,7 +4,6 @@ use std::fs;
 use std::path::Path;
 
 use oarlock_service::Node;
-use oarlock_service::raftnode::Levels;
 
 use crate::start::{start_all, until_voters};
 use crate::support::{BOUND, Sites, Tally, fails, started, total, wait_for};
@@ -102,27 +101,6 @@ fn a_volume_that_was_missing_for_one_start_is_repaired() {
 
     assert_eq!(total(&started(repairing(2).start(&sites.urls))), 4);
     assert!(sites.dir(2).join("set-aside/wal").exists());
-}
-
-/// Without a history id, nothing proves that the successor continues this data (M22).
-#[test]
-fn a_returning_volume_from_before_the_history_id_is_refused_and_kept() {
-    let sites = Sites::new(3);
-    let repairing = |site| sites.at::<Tally>(site).repair_if_damaged();
-    let capped = |site| repairing(site).config(|it| it.max_levels(Levels::new(4, 0)));
-    add_twice(&start_all(&sites, 3, capped), 1);
-    let volume = sites.root.path().join("volume");
-    fs::rename(sites.dir(2), &volume).expect("moved");
-    let _others = [0, 1].map(|site| started(repairing(site).start(&sites.urls)));
-    until_voters(&started(repairing(2).start(&sites.urls)), 3);
-    sites.wipe(2);
-    fs::rename(&volume, sites.dir(2)).expect("moved");
-
-    fails(repairing(2).start(&sites.urls).wait(), "has left the cluster");
-    assert!(sites.dir(2).join("wal").exists());
-    assert!(!sites.dir(2).join("set-aside").exists());
-    fs::rename(sites.dir(2), &volume).expect("moved");
-    assert_eq!(total(&started(repairing(2).start(&sites.urls))), 2);
 }
 
 #[test]

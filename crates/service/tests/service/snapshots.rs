@@ -5,7 +5,6 @@ use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use oarlock_service::raftnode::Levels;
 use oarlock_service::raftnode::error::WaitError;
 use oarlock_service::{Node, NodeEvent, Service};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -232,17 +231,12 @@ impl Service for Job {
 
 /// A snapshot is checked before it replaces the log (V4).
 #[test]
-fn a_null_in_an_option_waits_for_its_level_and_survives_snapshots_and_backups() {
+fn a_null_in_an_option_survives_snapshots_and_backups() {
     let (sites, other) = (Sites::new(1), Sites::new(1));
     let (finished, backup) = (Job { result: Some(().into()) }, sites.root.path().join("backup"));
-    let held = sites.at::<Job>(0).config(|it| it.max_levels(Levels::new(6, 0)));
-    let node = started(held.found(&sites.urls));
-    node.propose(().into()).wait().expect("it is applied");
-    let refused = node.backup(&backup).wait();
-    assert!(format!("{refused:?}").contains("library level 7"), "V4: {refused:?}");
-    drop(node);
     let node = sites.found::<Job>(1).remove(0);
-    wait_for("the level", || node.backup(&backup).wait().ok());
+    node.propose(().into()).wait().expect("it is applied");
+    node.backup(&backup).wait().expect("V4: a backup");
     node.handle().snapshot_now(BOUND).wait().expect("a snapshot");
     drop(node);
     let restored = started(other.at::<Job>(0).restore(&backup, &other.urls));

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use oarlock_service::raftnode::bootstrap::ask_members_with;
-use oarlock_service::raftnode::membership::Change;
 use oarlock_service::raftnode::transport::TcpOptions;
 use oarlock_service::raftnode::{Levels, SetupError};
 use oarlock_service::{Error, Node, Setup};
@@ -310,84 +309,20 @@ fn run_and_stop(sites: &Sites, setup: impl Fn(usize) -> Setup<Tally>) -> Vec<u64
     ids
 }
 
+/// A level upgrade waits for all members, and so for the lost one, but a replacement waits for no level (M16).
 #[test]
-fn a_replacement_before_the_level_upgrade_names_the_member_that_is_down() {
-    let sites = Sites::new(5);
-    let replacing = |site| sites.at::<Tally>(site).replace_if_lost();
-    run_and_stop(&sites, |site| replacing(site).config(|it| it.max_levels(Levels::new(1, 0))));
-    sites.wipe(4);
-    let _majority = [0, 1, 2].map(|site| replacing(site).start(&sites.urls)).map(started);
-    wait_for("the silent member is named", || {
-        let error =
-            brief(replacing(4)).start(&sites.urls).wait().expect_err("no upgrade is possible");
-        format!("{error:?}").contains(&format!("waits for {}:", sites.urls[3])).then_some(())
-    });
-    let _fourth = started(replacing(3).start(&sites.urls));
-    assert_eq!(total(&started(replacing(4).start(&sites.urls))), 1);
-}
-
-/// A level upgrade waits for all members, and so for the lost one. The caps stand for a cluster's first moments (M16).
-#[test]
-fn a_member_that_is_lost_before_the_level_upgrade_is_replaced_if_the_others_can_upgrade() {
-    for library in [1, 3] {
-        let sites = Sites::new(3);
-        let replacing = |site| sites.at::<Tally>(site).replace_if_lost();
-        let capped = |site| replacing(site).config(|it| it.max_levels(Levels::new(library, 0)));
-        let old = run_and_stop(&sites, capped)[2];
-        sites.wipe(2);
-
-        let first = started(replacing(0).start(&sites.urls));
-        for (second, joiner) in
-            [(capped(1), &replacing as &dyn Fn(_) -> _), (replacing(1), &capped)]
-        {
-            let _second = started(second.start(&sites.urls));
-            wait_for("the cap is named", || {
-                let refused = brief(joiner(2)).start(&sites.urls).wait();
-                assert!(!first.handle().cluster().is_removed(old), "M16: nothing can be added");
-                format!("{:?}", refused.err()?).contains("`max_levels`").then_some(())
-            });
-        }
-
-        let _second = started(replacing(1).start(&sites.urls));
-        let new = started(replacing(2).start(&sites.urls));
-        assert!(new.handle().cluster().is_removed(old));
-        assert_eq!(total(&new), 1);
-        until_voters(&new, 3);
-    }
-}
-
-#[test]
-fn a_learner_that_is_lost_before_the_level_upgrade_is_replaced_by_hand() {
+fn a_member_that_is_lost_before_the_level_upgrade_is_replaced() {
     let sites = Sites::new(3);
     let replacing = |site| sites.at::<Tally>(site).replace_if_lost();
-    let capped =
-        |site| replacing(site).config(|it| it.max_levels(Levels::new(3, 0)).max_learners(1));
+    let capped = |site| replacing(site).config(|it| it.max_levels(Levels::new(7, 0)));
     let old = run_and_stop(&sites, capped)[2];
-    let nodes = [0, 1, 2].map(|site| capped(site).start(&sites.urls)).map(started);
-    wait_for("it is demoted", || {
-        let _ = nodes[0].handle().demote(old).wait(); // it needs level 3, and a leader
-        nodes[0].handle().cluster().member(old)?.is_learner.then_some(())
-    });
-    drop(nodes);
     sites.wipe(2);
 
-    let voters = [0, 1].map(|site| replacing(site).start(&sites.urls)).map(started);
-    let handle = voters[0].handle();
-    wait_for("the steps are named", || {
-        let error = brief(replacing(2)).start(&sites.urls).wait().expect_err("it is too early");
-        assert!(!handle.cluster().is_removed(old), "M16: it would come back as a voter");
-        format!("{error:?}").contains("remove its member, add a learner there").then_some(())
-    });
-
-    voters[0].remove(&sites.urls[2]).wait().expect("it is removed");
-    until_voters(&voters[0], 2);
-    let learner = handle.cluster().new_member(&sites.urls[2..], 1);
-    wait_for("it is added", || {
-        let _ = handle.change_members(Change::AddLearner(learner.clone())).wait();
-        handle.cluster().member(learner.id).map(drop)
-    });
+    let _others = [0, 1].map(|site| replacing(site).start(&sites.urls)).map(started);
     let new = started(replacing(2).start(&sites.urls));
-    assert_eq!((new.handle().id(), total(&new)), (learner.id, 1));
+    assert!(new.handle().cluster().is_removed(old));
+    assert_eq!(total(&new), 1);
+    until_voters(&new, 3);
 }
 
 /// Two members whose list has only themselves, and a third that has joined them and then lost its directory.

@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::time::Duration;
 
-use oarlock_service::raftnode::{Levels, NodeEnd};
+use oarlock_service::raftnode::NodeEnd;
 use oarlock_service::{Entry, Error, Node, Service};
 use serde::{Deserialize, Serialize};
 
@@ -119,11 +119,10 @@ fn state<S: Service>(node: &Node<S>) -> S {
     node.read(S::clone).wait().expect("it is confirmed")
 }
 
-/// A stopped member whose snapshot has a value in `mail`, at the library level before migrations.
+/// A stopped member whose snapshot has a value in `mail`.
 fn with_mail(count: usize) -> Sites {
     let sites = Sites::new(count);
-    let setup = sites.at::<Contact>(0).config(|it| it.max_levels(Levels::new(5, 0)));
-    let node = started(setup.found(&sites.urls[..1]));
+    let node = started(sites.at::<Contact>(0).found(&sites.urls[..1]));
     node.propose("ann".into()).wait().expect("it is applied");
     node.handle().compact_log(node.handle().vitals().commit, BOUND).wait().expect("a snapshot");
     sites
@@ -271,14 +270,12 @@ fn a_migration_runs_once_on_each_member_and_before_the_commands_of_its_version()
 
 /// A migration runs once, at one entry (V9).
 #[test]
-fn a_migration_waits_for_the_library_level_and_holds_back_its_commands() {
+fn a_migration_waits_for_its_version_and_holds_back_its_commands() {
     let sites = with_mail(1);
-    let setup = sites.at::<Migrated>(0).config(|it| it.max_levels(Levels::new(5, 1)));
-    let node = started(setup.found(&sites.urls));
-    wait_for("the level upgrade", || (node.handle().levels().machine == 1).then_some(()));
+    let node = started(sites.at::<Migrated>(0).max_version(0).found(&sites.urls));
     let held = node.with_timeout(Duration::from_millis(300)).propose("new".into()).wait();
     assert!(matches!(held, Err(Error::Version { .. })), "V9: {held:?}");
-    fails(held, "without migrations");
+    fails(held, "is held at it by `max_version`");
     node.propose("old".into()).wait().expect("it gets the old rule");
     assert_eq!(state(&node), Migrated { mail: Some("old".into()), ..Migrated::default() });
     drop(node);

@@ -7,8 +7,9 @@ use oarlock_core::bootstrap::Recovered;
 use oarlock_core::driver::Acknowledged;
 use oarlock_core::driver::handshake::{self, KnownPeer, LocalNode};
 use oarlock_core::driver::peer_discovery::PeerDiscovery;
+use oarlock_membership::Levels;
 use oarlock_transport::{Identity, PeerInfo, Refusal};
-use oarlock_wire::levels::LevelGate;
+use oarlock_wire::levels::{FLOOR, LevelGate};
 
 pub struct Admission {
     pub identity: Identity,
@@ -87,6 +88,7 @@ impl Admission {
         let known = KnownPeer {
             is_removed: core.gone().contains(&peer.id),
             history: core.history(),
+            floor: Levels::new(FLOOR, 0),
             directory_id: core.known_directory_ids().get(&peer.id).copied(),
             acknowledged: self.matched.get(&peer.id).map(|index| Acknowledged {
                 term: self.matched_term,

@@ -316,7 +316,14 @@ impl<P: Process> Node<P> {
         if !levels::may_raise(&self.core) {
             return None;
         }
-        levels::raise(&mut self.core, &mut self.gate, &self.compactor.settings, is_connected)
+        let floor = self.floor();
+        levels::raise(&mut self.core, &mut self.gate, floor, is_connected)
+    }
+
+    /// The levels that every running member reads. Scripts use low levels for short traces, and so have no floor.
+    pub fn floor(&self) -> Levels {
+        let floor = self.compactor.settings.floor();
+        if self.gate.own().covers(floor) { floor } else { Levels::ZERO }
     }
 
     /// Lets a first leader raise the levels ahead of its proposals, as the node thread does before each poll.

@@ -66,7 +66,6 @@ fn content(entry: &Entry) -> String {
 pub fn reads(levels: Levels, entry: &Entry) -> bool {
     match Payload::of(entry) {
         Ok(Payload::Levels(to)) => levels.covers(to),
-        Ok(Payload::Comparison { .. }) => levels.library >= oarlock_core::driver::COMPARISON_LEVEL,
         Ok(Payload::Application { data, .. }) => {
             let word = String::from_utf8_lossy(&data);
             let level = word.rsplit_once('@').and_then(|(_, level)| level.parse().ok());

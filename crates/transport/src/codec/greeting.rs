@@ -74,7 +74,7 @@ impl Purpose {
     }
 }
 
-/// The head of `Hello` and of `Welcome`.
+/// The head of `Hello` and of `Welcome`. Field 13 is reserved.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Greeting {
     /// The code of a [`Purpose`].
@@ -106,10 +106,6 @@ pub(crate) struct Greeting {
     /// The Raft group. Only group 0 exists.
     #[prost(uint32, tag = "12")]
     pub(crate) group: u32,
-    /// Whether the sender, as a dialler, opens reverse connections on request (see [`Requests`]). Every member sets it,
-    /// because previews 2 to 11 request them only then.
-    #[prost(bool, tag = "13")]
-    pub(crate) opens_reverse: bool,
     /// Whether the sender of the greeting receives snapshots that have a transfer id, and so can be resumed.
     /// Every member sets it, but no query does.
     #[prost(bool, tag = "14")]
@@ -169,7 +165,6 @@ impl Greeting {
             nonce: crate::identity::random_id(),
             urls: us.urls.iter().take(PeerInfo::MAX_URLS).cloned().collect(),
             hello,
-            opens_reverse: true,
             resumes_snapshots: true,
             ..Self::default()
         })

@@ -139,8 +139,8 @@ impl LevelGate {
 
         let now = self.level_upgrades.in_log();
         let to = now.higher(all);
-        if to == now || all.library == 0 {
-            return None; // only library level 1 has the entry that raises levels
+        if to == now {
+            return None;
         }
         self.proposed = to;
         Some(to)

@@ -3,7 +3,7 @@
 //! A cluster has two level numbers ([`Levels`](oarlock_membership::Levels)). They say which kinds of entries and
 //! snapshot heads the library writes, and which commands and snapshots the state machine writes. Both begin at 0. The
 //! leader raises them by an entry in the log, when every member is connected and has said in its hello that it reads
-//! the next level. `Config::wait_for_founders` can exempt a minority of founders that have never run.
+//! the next level. It does not wait for a minority of founders that have never run, and takes them to read the [`FLOOR`].
 //!
 //! | library level | adds |
 //! |---|---|
@@ -29,23 +29,12 @@ pub use level_upgrades::LevelUpgrades;
 /// The highest library level that this version reads and writes.
 pub const LIBRARY: u32 = 7;
 
-/// The library level from which the log may hold a [`Profile`](oarlock_membership::Profile), or a
-/// [`ChangeRequest`](oarlock_membership::ChangeRequest) that is not plain.
-pub const MEMBER_REQUESTS: u32 = 3;
+/// The lowest library level that a running member reads. A leader raises older data to it without waiting for anybody.
+pub const FLOOR: u32 = 7;
 
 /// The library level from which a state machine that keeps its own data has
 /// snapshots without content.
 pub const BARE_HEADS: u32 = 3;
 
-/// The library level from which a change of the members
-/// [carries its limit of learners](oarlock_membership::ChangeRequest::with_max_learners).
-pub const LEARNER_LIMITS: u32 = 4;
-
 /// The library level from which a cluster has a [`History`](oarlock_membership::History).
 pub const HISTORY: u32 = 5;
-
-/// The library level from which a service of `oarlock-service` runs its migrations.
-pub const SERVICE_MIGRATIONS: u32 = 6;
-
-/// The library level from which a snapshot of `oarlock-service` tells `Some(None)` from `None`.
-pub const SERVICE_NESTED_OPTIONS: u32 = 7;

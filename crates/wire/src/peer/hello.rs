@@ -49,10 +49,10 @@ pub struct Hello {
     /// The sender's commit index.
     #[prost(uint64, tag = "18")]
     pub commit: u64,
-    /// Whether the node reads [questions](super::QuestionFrame). A node that does not is refused.
+    /// Always set, because members at library level 7 refuse a hello without it.
     #[prost(bool, tag = "19")]
     pub reads_questions: bool,
-    /// The limit of learners in the sender's cluster. Members that read less than library level 4 do not name it.
+    /// The limit of learners in the sender's cluster.
     #[prost(uint64, optional, tag = "20")]
     pub max_learners: Option<u64>,
     /// The last history id in the sender's log.

@@ -2,11 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use oarlock_raftnode::bootstrap::ask_members_with;
-use oarlock_raftnode::membership::Levels;
-use oarlock_raftnode::transport::TcpOptions;
 use oarlock_service::{Node, Service};
-use oarlock_tests::{Outcome, eventually, free_port};
+use oarlock_tests::{Outcome, free_port};
 use serde::{Deserialize, Serialize};
 
 use super::{BOUND, CALL_TIMEOUT, Deployment, check_copy_stays_out, reports_all, run};
@@ -26,7 +23,6 @@ impl Service for Register {
 pub(super) struct Services {
     root: PathBuf,
     urls: Vec<String>,
-    max_levels: Levels,
     nodes: [Option<Node<Register>>; 3],
 }
 
@@ -35,7 +31,7 @@ impl Deployment for Services {
         let urls = (0..3)
             .map(|_| Ok(format!("http://127.0.0.1:{}", free_port()?)))
             .collect::<Outcome<_>>()?;
-        Ok(Self { root: root.to_owned(), urls, max_levels: Levels::ALL, nodes: Default::default() })
+        Ok(Self { root: root.to_owned(), urls, nodes: Default::default() })
     }
 
     fn dir(&self, site: usize) -> PathBuf {
@@ -44,7 +40,6 @@ impl Deployment for Services {
 
     fn bootstrap(&mut self, site: usize, founders: usize) -> Outcome {
         let setup = Node::at(self.dir(site), &self.urls[site])
-            .config(|config| config.max_levels(self.max_levels))
             .raftnode(|node| node.join_timeout(CALL_TIMEOUT));
         self.nodes[site] = match setup.found(&self.urls[..founders]).wait() {
             Err(refusal) if refusal.to_string().contains("let it join") => None,
@@ -114,27 +109,6 @@ fn a_copy_from_just_after_a_restore_stays_out() {
         let copy = sites.copy(0)?;
 
         sites.three(3)?;
-        check_copy_stays_out(sites, &copy)
-    });
-}
-
-#[test]
-fn a_copy_below_library_level_5_stays_out() {
-    run("capped-service-copy", |sites: &mut Services| {
-        sites.max_levels = Levels::new(4, 1);
-        (0..3).try_for_each(|site| sites.bootstrap(site, 3))?;
-        sites.must_write(0, 1)?;
-        sites.must_hold(&[0, 1, 2], 1)?;
-        sites.stop(0);
-        let copy = sites.copy(0)?;
-
-        sites.bootstrap(0, 3)?;
-        eventually("the id of its directory", BOUND, || {
-            let own = sites.nodes[0].as_ref()?.handle().id();
-            ask_members_with(&TcpOptions::new(), &[vec![sites.urls[1].clone()]], CALL_TIMEOUT)
-                .pop()??
-                .directory_id(own)
-        })?;
         check_copy_stays_out(sites, &copy)
     });
 }

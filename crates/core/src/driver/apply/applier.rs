@@ -98,7 +98,7 @@ impl Applier {
     #[must_use]
     pub fn new(core: &Core, recovered: &Recovered, state_applied: u64, readable: Levels) -> Self {
         let summary = recovered.head.as_ref().and_then(SnapshotHead::summary);
-        let proves_commits = core.learners_trail_leader;
+        let proves_commits = core.is_hosted;
         Self {
             applied: recovered.snapshot.as_ref().map_or((0, 0), |mark| (mark.index, mark.term)),
             state_applied,

@@ -253,11 +253,8 @@ async fn large_answers_are_left_to_the_services() {
 
 #[tokio::test]
 async fn unread_ranges_hold_the_memory_of_their_connection() {
-    for level in [Level::NoHistory, Level::History] {
-        let served = Served::start(ROOMY).await;
-        served.fake.kv().raise(level);
-        check_unread_answers(&served, Method::Range, &get("k")).await;
-    }
+    let served = Served::start(ROOMY).await;
+    check_unread_answers(&served, Method::Range, &get("k")).await;
 }
 
 #[tokio::test]

@@ -8,7 +8,6 @@ mod cases;
 mod costs;
 mod descendants;
 mod drawn;
-mod earlier_release;
 mod last_copies;
 mod lost_hosts;
 mod quarantine;

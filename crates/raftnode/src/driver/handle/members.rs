@@ -7,7 +7,6 @@ use oarlock_core::driver::publish::Attributes;
 use oarlock_membership::record::ConfChangeTransition;
 use oarlock_membership::{Change, ChangeEntry, ChangeRequest, Cluster, EntryKind, Profile};
 use oarlock_transport::PeerError;
-use oarlock_wire::levels::{LEARNER_LIMITS, MEMBER_REQUESTS};
 use oarlock_wire::{AttributeUpdate, Forward, ForwardKind, Payload};
 
 use super::NodeHandle;
@@ -61,8 +60,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     }
 
     /// As [`change_members`](Self::change_members), for any request, such as one that [names the members that it
-    /// expects](ChangeRequest::expecting). A request that is not [plain](ChangeRequest::is_plain) needs library level
-    /// 3, and waits while the cluster is upgraded to it.
+    /// expects](ChangeRequest::expecting).
     pub fn request_change(
         &self,
         request: impl Into<ChangeRequest>,
@@ -82,29 +80,21 @@ impl<R: Send + 'static> NodeHandle<R> {
 
         let id = self.shared().next_id();
         let request = self.with_learner_limit(request);
-        let level = match request.max_learners() {
-            Some(_) => Some(LEARNER_LIMITS),
-            None => (!request.is_plain()).then_some(MEMBER_REQUESTS),
-        };
-
         let (kind, data) = request.proposed_by(id).encode();
         let kind = match kind {
             EntryKind::ConfChange => ForwardKind::ConfChange,
             EntryKind::ConfChangeV2 | EntryKind::Normal => ForwardKind::ConfChangeV2,
         };
-        self.submit_about_members(Forward { id, kind, data, term: 0 }, level)
+        self.submit_about_members(Forward { id, kind, data, term: 0 })
     }
 
-    /// Adds this node's limit of learners to a request that creates a learner (L12). Below the library level that
-    /// supports this, the request stays unchanged if the cluster has the same limit.
+    /// Adds this node's limit of learners to a request that creates a learner (L12).
     fn with_learner_limit(&self, request: ChangeRequest) -> ChangeRequest {
         let cluster = self.cluster();
         let limit = self.shared().settings.lock().max_learners.unwrap_or(cluster.max_learners());
-        let is_implied =
-            limit == cluster.max_learners() && cluster.levels().library < LEARNER_LIMITS;
         let makes_learner =
             request.entry().changes.iter().any(|change| matches!(change, Change::AddLearner(_)));
-        if is_implied || !makes_learner || request.max_learners().is_some() {
+        if !makes_learner || request.max_learners().is_some() {
             return request;
         }
         request.with_max_learners(limit)
@@ -150,23 +140,14 @@ impl<R: Send + 'static> NodeHandle<R> {
 
     fn propose_update(&self, update: AttributeUpdate) -> Pending<Arc<Cluster>, ChangeMembersError> {
         let id = self.shared().next_id();
-        let level = matches!(update, AttributeUpdate::Profile { .. }).then_some(MEMBER_REQUESTS);
         let data = Payload::Attributes { id, update }.encode();
-        self.submit_about_members(Forward { id, kind: ForwardKind::Normal, data, term: 0 }, level)
+        self.submit_about_members(Forward { id, kind: ForwardKind::Normal, data, term: 0 })
     }
 
-    fn submit_about_members(
-        &self,
-        forward: Forward,
-        level: Option<u32>,
-    ) -> Pending<Arc<Cluster>, ChangeMembersError> {
+    fn submit_about_members(&self, forward: Forward) -> Pending<Arc<Cluster>, ChangeMembersError> {
         let (resolver, pending) = pending();
         let deadline = self.deadline();
-        let proposal = match level {
-            Some(level) => Proposal::AtLevel(forward, level),
-            None => Proposal::Framed(forward),
-        };
-        self.submit(proposal, deadline, Waiter::Members(resolver));
+        self.submit(Proposal::Framed(forward), deadline, Waiter::Members(resolver));
         pending.by(deadline)
     }
 }

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use oarlock_wire::Forward;
-
 use crate::driver::requests::backup::BackupRequest;
 use crate::driver::requests::conditions::ConditionWaiters;
 use crate::driver::requests::reads::{Reads, Transfers};
@@ -14,8 +12,6 @@ pub(super) struct Callers {
     pub(super) transfers: Transfers,
     pub(super) conditions: ConditionWaiters,
     pub(super) backups: Vec<Arc<BackupRequest>>,
-    /// Requests about members that wait for a library level, with that level and their deadlines.
-    pub(super) awaiting_level: Vec<(Forward, u32, Instant)>,
 }
 
 impl Callers {
@@ -26,7 +22,6 @@ impl Callers {
             transfers: Transfers::new(max),
             conditions: ConditionWaiters::default(),
             backups: Vec::new(),
-            awaiting_level: Vec::new(),
         }
     }
 

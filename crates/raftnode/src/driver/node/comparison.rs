@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use oarlock_core::Role;
-use oarlock_core::driver::{COMPARISON_LEVEL, Hashes};
+use oarlock_core::driver::Hashes;
 use oarlock_wire::{ComparisonStep, Forward, ForwardKind, Payload};
 
 use super::Node;
@@ -52,8 +52,8 @@ struct OwnFingerprint {
 }
 
 impl Node {
-    /// Begins a comparison if one is due, this node leads, and the library level supports comparisons. Only a service
-    /// compares as a sole member, and only after a command, so that its next replay has a fingerprint to check.
+    /// Begins a comparison if one is due and this node leads. Only a service compares as a sole member, and only after a
+    /// command, so that its next replay has a fingerprint to check.
     pub(super) fn begin_comparison(&mut self, now: Instant) {
         let interval = self.shared.config.comparison_interval;
         if interval.is_zero() || now < self.comparisons.next {
@@ -67,22 +67,17 @@ impl Node {
             || service
                 .is_some_and(|service| service.has_uncompared_command.load(Ordering::Relaxed));
         let leads = self.core.vitals().role == Role::Leader;
-        if leads && is_useful && self.has_comparison_level() {
+        if leads && is_useful {
             self.propose_step(ComparisonStep::Begin);
         }
-    }
-
-    fn has_comparison_level(&self) -> bool {
-        self.core.level_upgrades().applied().library >= COMPARISON_LEVEL
     }
 
     /// Asks for a comparison before a graceful stop, if no hash in the log covers a service's last command (V14).
     /// Returns the index of that command.
     pub(super) fn begin_last_comparison(&mut self) -> Option<u64> {
         let command = self.shared.service.as_ref()?.last_command();
-        let can_compare = !self.shared.config.comparison_interval.is_zero()
-            && self.core.vitals().leader != 0
-            && self.has_comparison_level();
+        let can_compare =
+            !self.shared.config.comparison_interval.is_zero() && self.core.vitals().leader != 0;
         if !can_compare || !self.lacks_hash(command) {
             return None;
         }

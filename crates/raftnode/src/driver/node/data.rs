@@ -25,7 +25,7 @@ impl Node {
                     if deadline <= now {
                         self.refuse(proposal.id(), self.unsent_proposal_error());
                     } else {
-                        self.propose(proposal, deadline);
+                        self.propose(proposal);
                     }
                 }
                 Data::Message { .. } if self.backlog.is_flooded(&self.settings) => {
@@ -72,7 +72,7 @@ impl Node {
     }
 
     /// Passes a proposal to the core, in order of arrival. Small ones are first framed together.
-    fn propose(&mut self, proposal: Proposal, deadline: Instant) {
+    fn propose(&mut self, proposal: Proposal) {
         match proposal {
             Proposal::Bare { id, data } => {
                 if !self.proposals.fits(id, &data) {
@@ -83,12 +83,6 @@ impl Node {
             Proposal::Framed(forward) => {
                 self.core.handle_propose(self.proposals.take());
                 self.core.handle_propose([forward]);
-            }
-            Proposal::AtLevel(forward, level) => {
-                self.callers.awaiting_level.push((forward, level, deadline));
-                if self.core.cluster().levels().library >= level {
-                    self.propose_at_level(self.shared.now());
-                }
             }
             Proposal::InTerm(forward) => {
                 self.core.handle_propose(self.proposals.take());

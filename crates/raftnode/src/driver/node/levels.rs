@@ -1,55 +1,15 @@
 //! Raises the levels, and publishes them.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Instant;
 
 use oarlock_core::driver::levels;
 use oarlock_core::util::hex::Hex;
-use oarlock_core::{ChangeMembersError, LevelError};
 use oarlock_membership::Levels;
-use oarlock_wire::levels::MEMBER_REQUESTS;
 
 use super::Node;
 use crate::log;
 
 impl Node {
-    pub(super) fn has_request_level(&self) -> bool {
-        self.core.cluster().levels().library >= MEMBER_REQUESTS
-    }
-
-    /// Proposes the requests that wait for their level, once it is in force (L10). Refuses them at their deadline, or
-    /// at once if a member says that it does not read the level.
-    pub(super) fn propose_at_level(&mut self, now: Instant) {
-        if self.callers.awaiting_level.is_empty() {
-            return;
-        }
-
-        let levels = self.core.cluster().levels();
-        let awaited: BTreeSet<u32> =
-            self.callers.awaiting_level.iter().map(|(_, level, _)| *level).collect();
-        for library in awaited {
-            if library <= levels.library {
-                let ready =
-                    self.callers.awaiting_level.extract_if(.., |(_, level, _)| *level == library);
-                self.core.handle_propose(ready.map(|(forward, ..)| forward));
-                continue;
-            }
-
-            let needed = Levels { library, ..levels };
-            let held_back_by = self.shared.held_back_by(needed);
-            let is_blocked = held_back_by.iter().any(|member| member.reads.is_some());
-            let error = LevelError::new(needed, levels, held_back_by);
-            let refused = self.callers.awaiting_level.extract_if(.., |(_, level, deadline)| {
-                let is_hopeless = is_blocked || *deadline <= now;
-                *level == library && is_hopeless
-            });
-            for (forward, ..) in refused {
-                self.waiters.members(forward.id, Err(ChangeMembersError::Level(error.clone())));
-            }
-        }
-    }
-
     /// Proposes the next levels, on a leader whose members are all connected and can read them (L1).
     pub(super) fn raise_levels(&mut self) {
         if !levels::may_raise(&self.core) {
@@ -59,7 +19,7 @@ impl Node {
         let Self { core, shared, .. } = self;
         let from = core.level_upgrades().applied();
         let connected = shared.connected(&core.configuration().ids());
-        let to = levels::raise(core, &mut shared.gate.lock(), &shared.config, |id| {
+        let to = levels::raise(core, &mut shared.gate.lock(), shared.config.floor(), |id| {
             connected.contains(&id)
         });
         if let Some(to) = to {

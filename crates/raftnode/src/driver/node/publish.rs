@@ -31,11 +31,11 @@ impl Publisher {
 }
 
 impl Node {
-    /// The profile that the owner wants, if the cluster has another one and its level allows profiles.
+    /// The profile that the owner wants, if the cluster has another one.
     fn unpublished_profile(&self) -> Option<AttributeUpdate> {
         let member = self.shared.id;
         let profile = self.shared.profile.lock().clone()?;
-        let is_due = self.has_request_level() && *self.core.cluster().profile(member) != profile;
+        let is_due = *self.core.cluster().profile(member) != profile;
         is_due.then_some(AttributeUpdate::Profile { member, profile })
     }
 

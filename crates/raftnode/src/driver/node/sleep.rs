@@ -80,10 +80,7 @@ impl Node {
 
     /// Whether the driver has no work that depends on ticks.
     pub(super) const fn needs_no_ticks(&self) -> bool {
-        !self.backlog.is_restoring
-            && !self.ending.is_planned()
-            && self.callers.awaiting_level.is_empty()
-            && self.comparisons.is_idle()
+        !self.backlog.is_restoring && !self.ending.is_planned() && self.comparisons.is_idle()
     }
 
     pub(super) fn fall_asleep(&mut self) {

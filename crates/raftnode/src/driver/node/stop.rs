@@ -112,9 +112,6 @@ impl Node {
                 _ => {} // reads resolve as stopped when they are dropped, and messages may be lost
             }
         }
-        for (forward, ..) in std::mem::take(&mut self.callers.awaiting_level) {
-            self.refuse(forward.id, ProposeError::Stopped);
-        }
 
         self.shared.subscribers.update(|now| now.leads_in = None); // before the waits for other threads
         self.callers.backups.clear();

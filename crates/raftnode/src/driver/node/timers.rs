@@ -54,7 +54,6 @@ impl Node {
         self.on_tick(now);
         self.check_stalls(now);
 
-        self.propose_at_level(now);
         self.expire_proposals(now);
         self.callers.expire(now);
         self.expire_reads(now);

@@ -69,9 +69,9 @@ impl PeerHandler {
 
     /// Whether a peer may connect to this node.
     fn check_peer(&self, peer: &PeerInfo) -> Result<Hello, Refusal> {
-        let (cluster, known) = self
-            .shared
-            .read(|published| (Arc::clone(&published.cluster), known_peer(published, peer.id)));
+        let (cluster, known) = self.shared.read(|published| {
+            (Arc::clone(&published.cluster), self.known_peer(published, peer.id))
+        });
         let hello = handshake::check_hello(&peer.hello, known, |hello| {
             self.shared.is_admitted(peer.id, hello.start_nonce)
         })?;
@@ -94,6 +94,22 @@ impl PeerHandler {
         self.shared.links.record_directory_id(peer.id, hello.directory_id);
         self.compare_logs(peer.id, &hello);
         Ok(hello)
+    }
+
+    /// What this node knows of a peer, for comparison with its hello.
+    fn known_peer(&self, published: &Published, peer: u64) -> handshake::KnownPeer {
+        let acknowledged = published.matched.get(&peer).map(|index| Acknowledged {
+            term: published.matched_term,
+            index: *index,
+            commit: published.vitals.commit,
+        });
+        handshake::KnownPeer {
+            is_removed: published.removed.contains(&peer),
+            history: published.history,
+            directory_id: published.directory_ids.get(&peer).copied(),
+            acknowledged,
+            floor: self.shared.config.floor(),
+        }
     }
 
     /// Decodes a message for the node thread. Handles other messages itself.
@@ -200,21 +216,6 @@ impl PeerHandler {
         if self.shared.read(is_needed) {
             self.shared.inbox.control(Control::Hello { peer, hello: Box::new(hello.clone()) });
         }
-    }
-}
-
-/// What this node knows of a peer, for comparison with its hello.
-fn known_peer(published: &Published, peer: u64) -> handshake::KnownPeer {
-    let acknowledged = published.matched.get(&peer).map(|index| Acknowledged {
-        term: published.matched_term,
-        index: *index,
-        commit: published.vitals.commit,
-    });
-    handshake::KnownPeer {
-        is_removed: published.removed.contains(&peer),
-        history: published.history,
-        directory_id: published.directory_ids.get(&peer).copied(),
-        acknowledged,
     }
 }
 
@@ -368,7 +369,7 @@ mod tests {
     use oarlock_core::{Config, NoObserver};
     use oarlock_logstore::{MemSnapshots, MemStore};
     use oarlock_membership::{Cluster, Levels};
-    use oarlock_wire::levels::{LevelGate, LevelUpgrades};
+    use oarlock_wire::levels::{FLOOR, LIBRARY, LevelGate, LevelUpgrades};
 
     use super::*;
     use crate::driver::state::NodeOptions;
@@ -390,17 +391,22 @@ mod tests {
     }
 
     fn current_hello() -> Hello {
-        Hello { reads_questions: true, ..Hello::default() }
+        Hello { library_level: LIBRARY, ..Hello::default() }
     }
 
     #[test]
-    fn a_member_of_the_first_release_is_refused_with_both_ways_to_upgrade() {
+    fn a_peer_below_the_floor_is_refused_with_the_ways_out() {
         let (handler, peer) = handler();
-        let mut info = PeerInfo::new(peer, 1);
-        info.hello = Hello { directory_id: 9, last_index: 3, term: 1, ..Hello::default() }.encode();
+        let greet = |library_level| {
+            let mut info = PeerInfo::new(peer, 1);
+            info.hello = Hello { library_level, ..Hello::default() }.encode();
+            handler.admit(&info)
+        };
 
-        let refused = handler.admit(&info).expect_err("it reads no questions").to_string();
-        assert!(refused.contains("through commit 4602a063, or stop all members"), "{refused}");
+        let refused = greet(FLOOR - 1).expect_err("L10").to_string();
+        assert!(refused.contains("up to level 6.0, and none runs below 7.0"), "{refused}");
+        assert!(refused.contains("through that commit, or stop all members"), "{refused}");
+        greet(FLOOR).expect("it reads the floor");
     }
 
     /// Whether the handler takes a message, a batch and a snapshot of `peer` for what they are: garbage.
@@ -451,7 +457,6 @@ mod tests {
         let refused = greet(four_learners).expect_err("L12").to_string();
         assert!(refused.contains("max_learners is 4 on the refused member, and 1"), "{refused}");
         greet(one_learner).expect("the same limit");
-        greet(b"").expect("an earlier release names none");
         assert_eq!(Hello::decode(handler.hello(peer)).expect("a hello").max_learners, Some(1));
     }
 

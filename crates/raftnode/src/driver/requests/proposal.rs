@@ -13,8 +13,6 @@ pub(crate) enum Proposal {
     Framed(Forward),
     /// Data with its header, meant only for the term that the forward names.
     InTerm(Forward),
-    /// A request about members that waits for this library level.
-    AtLevel(Forward, u32),
 }
 
 impl Proposal {
@@ -43,7 +41,7 @@ impl Proposal {
     pub(crate) const fn id(&self) -> ProposalId {
         match self {
             Self::Bare { id, .. } => *id,
-            Self::Framed(forward) | Self::InTerm(forward) | Self::AtLevel(forward, _) => forward.id,
+            Self::Framed(forward) | Self::InTerm(forward) => forward.id,
         }
     }
 
@@ -52,7 +50,6 @@ impl Proposal {
         match self {
             Self::Bare { .. } | Self::InTerm(_) => true,
             Self::Framed(forward) => forward.is_command(),
-            Self::AtLevel(..) => false,
         }
     }
 
@@ -60,9 +57,7 @@ impl Proposal {
     pub(crate) const fn len(&self) -> usize {
         match self {
             Self::Bare { data, .. } => data.len(),
-            Self::Framed(forward) | Self::InTerm(forward) | Self::AtLevel(forward, _) => {
-                forward.data.len()
-            }
+            Self::Framed(forward) | Self::InTerm(forward) => forward.data.len(),
         }
     }
 }

@@ -30,7 +30,7 @@ impl NodeState {
         let mut members: BTreeSet<u64> = cluster.members().map(|member| member.id).collect();
         let connected = self.connected(&members);
         let absent = self.read(|published| {
-            absent_founders(&self.config, &cluster, &published.directory_ids, |id| {
+            absent_founders(&cluster, &published.directory_ids, |id| {
                 id == self.id || connected.contains(&id)
             })
         });

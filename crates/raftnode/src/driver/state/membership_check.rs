@@ -3,8 +3,7 @@
 //! The transport refuses the same peers anyway. This check ends the member that does not belong with a clear error,
 //! instead of letting it wait for ever (M14).
 //!
-//! A sole member that may have bootstrapped a duplicate cluster asks the other cluster's voters (M9). A read index from
-//! one of them would also prove a running majority, but earlier releases already answer the query for the members.
+//! A sole member that may have bootstrapped a duplicate cluster asks the other cluster's voters (M9).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use oarlock_raftnode::error::ChangeMembersError;
-use oarlock_raftnode::membership::{Change, ChangeEntry, ChangeError, Levels, Profile};
+use oarlock_raftnode::membership::{Change, ChangeEntry, ChangeError, Profile};
 
 use crate::support::{TestCluster, WAIT_TIMEOUT, config, member, wait_for};
 
@@ -11,26 +11,15 @@ use crate::support::{TestCluster, WAIT_TIMEOUT, config, member, wait_for};
 const JOINER: u64 = 9;
 
 #[test]
-fn a_request_waits_for_its_level_or_names_the_member_that_holds_it_back() {
-    let capped = TestCluster::new(1, config().max_levels(Levels::ZERO));
-    let node = capped.handle(capped.ids()[0]);
-    match node.add_voter(member(JOINER)).wait() {
-        Err(ChangeMembersError::Level(error)) => assert_eq!(error.held_back_by[0].id, node.id()),
-        other => panic!("proposed below its level: {other:?}"),
-    }
-    let order =
-        node.request_change(ChangeEntry::new(Change::Remove(JOINER)).ordered_by_rescue(1)).wait();
-    assert_matches!(order, Err(ChangeMembersError::RescueOrder));
+fn a_new_cluster_takes_a_future_voter_at_once_but_no_order_of_a_rescue() {
+    let mut cluster = TestCluster::new(1, config());
+    let node = cluster.handle(cluster.ids()[0]).clone();
+    let order = ChangeEntry::new(Change::Remove(JOINER)).ordered_by_rescue(1);
+    assert_matches!(node.request_change(order).wait(), Err(ChangeMembersError::RescueOrder));
 
-    let mut upgrading = TestCluster::new(1, config());
-    let founder = upgrading.ids()[0];
-    upgrading
-        .handle(founder)
-        .add_voter(member(JOINER))
-        .wait()
-        .expect("added once the level is upgraded");
-    upgrading.join(&member(JOINER));
-    assert_eq!(upgrading.handle(JOINER).until_voter(JOINER, WAIT_TIMEOUT).wait(), Ok(JOINER));
+    node.add_voter(member(JOINER)).wait().expect("it is added");
+    cluster.join(&member(JOINER));
+    assert_eq!(cluster.handle(JOINER).until_voter(JOINER, WAIT_TIMEOUT).wait(), Ok(JOINER));
 }
 
 #[test]

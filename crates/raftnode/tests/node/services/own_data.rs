@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use oarlock_raftnode::Levels;
 use oarlock_raftnode::bootstrap::{Boot, BootError, Standalone, boot};
 use oarlock_raftnode::error::StartError;
 use oarlock_raftnode::membership::{Change, UncommittedTail};
@@ -44,15 +43,6 @@ fn no_head_is_written_before_the_data_is_durable() {
     assert!(host.snapshots.ids().is_empty() && !compacted.is_ready(), "a head before the flush");
     drop(flush);
     assert_eq!(compacted.wait(), Ok(index));
-}
-
-#[test]
-fn below_its_level_own_data_is_copied_as_before() {
-    let host = Service::on_disk(config().max_levels(Levels::ZERO)).bootstrap();
-    host.write(3);
-    host.node().snapshot_now(WAIT_TIMEOUT).wait().expect("taken");
-    std::thread::sleep(A_WHILE);
-    assert_eq!(host.stored_copies(), 1, "a head that the first release cannot read");
 }
 
 #[test]

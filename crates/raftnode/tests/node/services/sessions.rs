@@ -36,7 +36,7 @@ fn a_repeated_request_gets_its_first_answer_after_restarts_and_snapshots() {
 
 #[test]
 fn below_their_level_commands_of_sessions_are_not_proposed() {
-    let mut service = Service::on_disk(config().max_levels(Levels::ZERO));
+    let mut service = Service::on_disk(config().max_levels(Levels::new(7, 0)));
     service.session_level = 1;
     let host = service.bootstrap();
     let request = Request::new(ClientId::new(1, 1), 1, 0, "a");

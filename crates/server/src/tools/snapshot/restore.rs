@@ -116,11 +116,7 @@ pub(super) fn levels(
     };
     let error =
         format!("this backup needs level {levels}, which --max-levels={limit} does not allow");
-    let help = if limit.covers(LEVELS) {
-        "restore and start without --max-levels, or leave out its users and roles with --without-users"
-    } else {
-        "restore and start without --max-levels"
-    };
+    let help = "restore and start without --max-levels, or leave out its users and roles with --without-users";
     Err(Failure::new(Kind::Usage, error).help(help))
 }
 

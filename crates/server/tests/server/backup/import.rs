@@ -119,7 +119,7 @@ fn an_import_bumps_once_and_a_watch_begins_there_if_the_levels_allow() {
         ("--snapshot-count=5", 1_000_001_004, true),
         ("--bump-revision=7", 1011, true),
         ("--force-new-cluster", 1_000_001_004, true),
-        ("--max-levels=1.1", 1_000_001_004, false),
+        ("--max-levels=7.1", 1_000_001_004, false),
     ] {
         scenario("import bumps", |scratch| {
             let mut member = restored_member(scratch, "m1")?;
@@ -274,8 +274,8 @@ fn what_is_not_a_fresh_restore_for_these_flags_is_refused_and_left_alone() {
         };
         let initial_cluster = format!("{},m2=http://127.0.0.1:1", flags.initial_cluster);
         leaves_alone(Flags { initial_cluster, ..flags.clone() }, EX_USAGE, "a cluster of 1")?;
-        let extra = vec!["--max-levels=1.0".into()];
-        leaves_alone(Flags { extra, ..flags.clone() }, EX_USAGE, "needs level 1.1")?;
+        let extra = vec!["--max-levels=4.4".into()];
+        leaves_alone(Flags { extra, ..flags.clone() }, EX_USAGE, "use --max-levels=7.4")?;
 
         let open = fs::File::open(&db)?;
         open.lock()?;

@@ -178,7 +178,7 @@ fn a_restore_without_users_is_the_way_back_in() {
         assert!(member.client()?.put("key", "other").is_err(), "D4: everybody can write the data");
 
         let (mut member, printed) =
-            restored(scratch, "m2", &locked, &["--without-users", "--max-levels=1.1"])?;
+            restored(scratch, "m2", &locked, &["--without-users", "--max-levels=7.1"])?;
         assert!(!printed.contains("users and"), "{printed}");
         member.start()?;
         // A script that gives credentials goes on working.
@@ -196,12 +196,12 @@ fn a_limit_of_levels_refuses_a_restore_of_users_and_never_drops_them() {
         let [locked, data] = ["locked.db", "data"].map(|name| scratch.path().join(name));
         write_locked(&locked)?;
         let (code, last) =
-            fails(&["restore", text(&locked), "--data-dir", text(&data), "--max-levels=4.2"])?;
+            fails(&["restore", text(&locked), "--data-dir", text(&data), "--max-levels=7.2"])?;
         assert!(code == EX_USAGE && last["help"].to_string().contains("--without-users"), "{last}");
         assert!(!data.exists(), "nothing was written");
 
-        let (mut member, _) = restored(scratch, "m1", &locked, &["--max-levels=1.3"])?;
-        member.flags.extra = vec!["--max-levels=4.2".into()];
+        let (mut member, _) = restored(scratch, "m1", &locked, &["--max-levels=7.3"])?;
+        member.flags.extra = vec!["--max-levels=7.2".into()];
         member.start()?; // a limit never lowers the level of data
         assert!(member.client()?.put("key", "other").is_err(), "D4: everybody can write the data");
         Ok(())

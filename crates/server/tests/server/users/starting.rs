@@ -185,7 +185,7 @@ fn the_log_names_each_change_once_with_its_maker_and_the_cause_of_a_refused_toke
         root.add_user("ann", &[("READ", "a", "b")])?;
 
         member.kill();
-        member.flags.extra.push("--max-levels=1.1".into());
+        member.flags.extra.push("--max-levels=7.1".into());
         member.start()?;
         assert_refused(root.at(&member)?.put("a"), BAD_TOKEN);
 
@@ -195,7 +195,7 @@ fn the_log_names_each_change_once_with_its_maker_and_the_cause_of_a_refused_toke
             ["user \"root\" changed the users", "add user \"ann\""],
             ["user \"root\" changed the users", "grant Read on \"a\" to \"b\" to role \"ann\""],
             ["invalid auth token", "from before the member's start"],
-            ["--max-levels=1.1", "cannot be honoured"],
+            ["--max-levels=7.1", "cannot be honoured"],
         ] {
             let lines = log.lines().filter(|line| words.iter().all(|word| line.contains(word)));
             assert_eq!(lines.count(), 1, "{words:?} in {log}");

@@ -8,7 +8,7 @@ use oarlock_core::StateMachine;
 use oarlock_core::util::random::Random;
 use oarlock_logstore::convert;
 use oarlock_membership::{ChangeRequest, Cluster, Profile, ProposalId};
-use oarlock_wire::{AttributeUpdate, levels};
+use oarlock_wire::AttributeUpdate;
 use raft::eraftpb::Entry;
 
 use super::{Context, Node};
@@ -40,15 +40,11 @@ fn roles(cluster: &Cluster) -> BTreeMap<u64, bool> {
 }
 
 impl<M: StateMachine> Node<M> {
-    pub(crate) fn has_request_level(&self) -> bool {
-        self.core.cluster().levels().library >= levels::MEMBER_REQUESTS
-    }
-
-    /// The member's profile, if the cluster has another one and its level allows profiles.
+    /// The member's profile, if the cluster has another one.
     pub(crate) fn unpublished_profile(&self) -> Option<AttributeUpdate> {
         let member = self.id;
         let profile = self.process.profile.as_ref()?;
-        let is_due = self.has_request_level() && self.core.cluster().profile(member) != profile;
+        let is_due = self.core.cluster().profile(member) != profile;
         is_due.then(|| AttributeUpdate::Profile { member, profile: profile.clone() })
     }
 

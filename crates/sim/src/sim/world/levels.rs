@@ -74,6 +74,6 @@ impl<M: StateMachine> World<'_, M> {
             all = all.lower(node.gate.own());
             lowest = lowest.lower(node.core.cluster().levels());
         }
-        all.library == 0 || lowest.covers(all)
+        lowest.covers(all)
     }
 }

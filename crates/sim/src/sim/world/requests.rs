@@ -16,7 +16,7 @@ impl<M: StateMachine> World<'_, M> {
             return;
         }
         let Some(pid) = self.pid_of(via) else { return };
-        let running = self.cluster.node(via).filter(|node| node.has_request_level());
+        let running = self.cluster.node(via);
         let Some(seen) = running.map(|node| Cluster::clone(node.core.cluster())) else { return };
         let Some(mut request) = self.draw_request(&seen, random) else { return };
 

@@ -10,6 +10,7 @@ use oarlock_core::util::random::Random;
 use oarlock_membership::Levels;
 use oarlock_transport::PeerInfo;
 use oarlock_wire::Hello;
+use oarlock_wire::levels::FLOOR;
 
 use super::World;
 use super::event::SimEvent;
@@ -44,7 +45,7 @@ impl Upgrades {
     /// `machine_level` is the highest that the user's state machine reads.
     pub(super) fn new(random: Random, machine_level: u32) -> Self {
         let leveled = (0..=machine_level).map(handshake::supported_levels);
-        let versions = std::iter::once(Levels::ZERO).chain(leveled).collect();
+        let versions = std::iter::once(Levels::new(FLOOR, 0)).chain(leveled).collect();
         Self { random, versions, installed: BTreeMap::new(), outdated: BTreeSet::new() }
     }
 

@@ -2,7 +2,7 @@
 
 use oarlock_admission::has_run;
 use oarlock_membership::Levels;
-use oarlock_wire::levels::MEMBER_REQUESTS;
+use oarlock_wire::levels::FLOOR;
 
 use super::history::Origin;
 use super::process::{Node, voters};
@@ -41,10 +41,7 @@ impl World {
         self.wait(rounds, |_| false);
 
         for at in 0..self.random.within(1..count as u64 / 2 + 1) as usize {
-            if self
-                .node(at)
-                .is_some_and(|it| it.core.level_upgrades().in_log().library < MEMBER_REQUESTS)
-            {
+            if self.node(at).is_some_and(|it| it.core.level_upgrades().in_log().library < FLOOR) {
                 self.note(at, BEFORE_UPGRADE);
             }
             self.mount(at, None);

@@ -160,9 +160,9 @@ fn founders_that_are_lost_in_the_first_moments_replace_themselves() {
 
 #[test]
 fn a_copy_from_any_moment_never_votes_once_a_leader_has_noticed_it() {
-    use old_copies::{BEFORE_FIRST_RUN, BEFORE_HISTORY, BELOW_LEVEL_5, KEPT, REPAIRED};
+    use old_copies::{BEFORE_FIRST_RUN, BEFORE_HISTORY, KEPT, REPAIRED};
 
-    let expected = [BEFORE_FIRST_RUN, BEFORE_HISTORY, BELOW_LEVEL_5, KEPT, REPAIRED];
+    let expected = [BEFORE_FIRST_RUN, BEFORE_HISTORY, KEPT, REPAIRED];
     run_seeds(2 * SEEDS, &expected, World::revert_to_any_moment);
 }
 

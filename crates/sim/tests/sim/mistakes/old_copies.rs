@@ -11,7 +11,6 @@ use super::world::{MACHINES, World};
 
 pub(super) const BEFORE_FIRST_RUN: &str = "is told that its copy is from before its first run";
 pub(super) const BEFORE_HISTORY: &str = "is told that its copy is from before the history id";
-pub(super) const BELOW_LEVEL_5: &str = "is told that it is a copy below library level 5";
 pub(super) const REPAIRED: &str = "repairs a copy that lacks its own id";
 pub(super) const KEPT: &str = "keeps a copy that may hold the only writes";
 
@@ -54,13 +53,10 @@ impl World {
         let count = sequence.members;
         self.prepare_with_copies(sequence.past, count);
 
-        // A majority of copies without a history id would begin another history, and so would a rescue below level 5.
+        // A majority of copies without a history id would begin another history.
         let first = self.random.below(count as u64) as usize;
         let minority = Vec::from_iter((0..count).cycle().skip(first).take(count / 2));
         self.copies.retain(|(at, _), (_, volume)| minority.contains(at) || has_history(volume));
-        if self.machines[0].is_capped {
-            sequence.actions.retain(|action| !action.may_rescue());
-        }
 
         for action in &mut sequence.actions {
             if let Action::Revert(_, age) = action {
@@ -128,8 +124,6 @@ impl World {
         }
         if own.hard_state.term <= 1 {
             self.note(at, BEFORE_FIRST_RUN);
-        } else if self.machines[at].is_capped {
-            self.note(at, BELOW_LEVEL_5);
         } else {
             self.note(at, BEFORE_HISTORY);
         }

@@ -30,10 +30,7 @@ impl World {
             self.set_up(at, plan);
         }
         self.restart_all(machines);
-        let is_capped = self.machines[machines[0]].is_capped;
-        self.await_all(machines, STEP_ROUNDS, |node| {
-            if is_capped { node.core.vitals().leader != 0 } else { node.core.history().is_settled }
-        });
+        self.await_all(machines, STEP_ROUNDS, |node| node.core.history().is_settled);
         self.settle();
     }
 

@@ -11,7 +11,7 @@ use oarlock_core::{SnapshotView, StateMachine};
 use oarlock_logstore::{LogStore, SnapshotId};
 use oarlock_membership::{Cluster, Levels};
 use oarlock_sim::harness::Words;
-use oarlock_wire::levels::HISTORY;
+use oarlock_wire::levels::FLOOR;
 
 use super::history::{Directory, Origin};
 use super::limits::Limit;
@@ -21,7 +21,7 @@ use super::world::{LOCALHOST, World, machine_at, url};
 const FOUNDING_DELAY: Duration = Duration::from_secs(1);
 const START_TIMEOUT: Duration = Duration::from_secs(4);
 /// The levels of a program that is capped.
-pub(super) const CAP: Levels = Levels::new(HISTORY - 1, 0);
+pub(super) const CAP: Levels = Levels::new(FLOOR, 0);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {

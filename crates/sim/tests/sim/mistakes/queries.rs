@@ -302,12 +302,10 @@ impl World {
         }
     }
 
-    /// Proposes a handler's change. As in the driver, it has no effect below the library level that it needs.
+    /// Proposes a handler's change.
     fn change_for(&mut self, asker: usize, at: usize, request: ChangeRequest, slot: Slot<Changed>) {
-        let (Some(history), Some(node)) = (self.label(at), self.node(at)) else { return };
-        let has_level = request.is_plain()
-            || node.core.cluster().levels().library >= oarlock_wire::levels::MEMBER_REQUESTS;
-        if !has_level || !self.is_repairing || !self.may_grow(history) {
+        let (Some(history), Some(_)) = (self.label(at), self.node(at)) else { return };
+        if !self.is_repairing || !self.may_grow(history) {
             return;
         }
         for change in &request.entry().changes {

@@ -71,10 +71,6 @@ pub(super) enum Action {
 }
 
 impl Action {
-    pub(super) const fn may_rescue(self) -> bool {
-        matches!(self, Self::Rescue(_) | Self::RescueUnchecked(_) | Self::Force(_) | Self::Drill(_))
-    }
-
     fn restarts(self, at: usize) -> bool {
         match self {
             Self::Stop(own)
@@ -114,7 +110,7 @@ pub(super) struct Sequence {
 impl Sequence {
     /// Runs it with the default configuration.
     pub(super) fn run(&self, world: &mut World) {
-        world.config = Config::new().wait_for_founders(false);
+        world.config = Config::new();
         world.play(self);
     }
 }

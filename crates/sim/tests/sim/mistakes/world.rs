@@ -174,7 +174,6 @@ impl World {
         let mut random = Random::new(seed);
         let config = Config::new()
             .pre_vote(!random.one_in(4))
-            .wait_for_founders(random.one_in(4))
             .max_size_per_msg(1 << random.within(7..12))
             .snapshot_count(if random.one_in(3) { 16 } else { 10_000 })
             .snapshot_catchup_entries(2);
