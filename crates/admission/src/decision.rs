@@ -86,8 +86,9 @@ impl Admission {
         Self { peers, intent: Intent::Bootstrap(Founder::new(id, cluster)) }
     }
 
-    /// As [`bootstrap`](Self::bootstrap), before [`bootstrap_from_backup`](oarlock_core::bootstrap::bootstrap_from_backup) with the same
-    /// arguments. This writes `content` out once more, so its view has to begin at the first byte each time.
+    /// As [`bootstrap`](Self::bootstrap), before
+    /// [`bootstrap_from_backup`](oarlock_core::bootstrap::bootstrap_from_backup) with the same arguments. This writes
+    /// `content` out once more, so its view has to begin at the first byte each time.
     ///
     /// # Errors
     /// [`BootError::Backup`]: the content cannot be written out to compute its hash.

@@ -40,9 +40,9 @@ impl<'a> MemberIdentity<'a> {
 /// others may belong to another cluster, or it may have been started with another member's data directory, or with a
 /// copy of one.
 ///
-/// The transport refuses these peers anyway ([`Status::links`](oarlock_core::Status::links) shows it). This check ends the
-/// member with a clear error, instead of letting it wait for ever. It trusts every answer. A node from `NodeBuilder`
-/// needs no such call: it queries its peers itself, and ignores outsiders while it has a majority.
+/// The transport refuses these peers anyway ([`Status::links`](oarlock_core::Status::links) shows it). This check ends
+/// the member with a clear error, instead of letting it wait for ever. It trusts every answer. A node from
+/// `NodeBuilder` needs no such call: it queries its peers itself, and ignores outsiders while it has a majority.
 ///
 /// # Errors
 /// An objection that is certain from these answers.

@@ -88,6 +88,7 @@ impl Config {
             sync_commits_of: None,
             frees_space: None,
             min_machine_level: 0,
+            holds_library_level: false,
             founding_delay: Self::DEFAULT_FOUNDING_DELAY,
             request_timeout: None,
             stop_timeout: Duration::from_secs(10),
@@ -410,10 +411,18 @@ impl Config {
     /// whole cluster. In a new cluster, cap every founder, because the others do not wait for one that has never run. A
     /// cap below the levels in the member's log has no effect, and one below [library level 7](FLOOR) is refused.
     ///
-    /// Defaults to [`Levels::ALL`]. A member that reads less than the cluster's levels is refused: both sides log a
-    /// warning, and [`Status::links`](crate::Status::links) shows the refusal.
+    /// Defaults to [`Levels::ALL`], because below library level 8 only TLS keeps outsiders from the peer port. A member
+    /// that reads less than the cluster's levels is refused: both sides log a warning, and
+    /// [`Status::links`](crate::Status::links) shows the refusal.
     pub const fn max_levels(mut self, levels: Levels) -> Self {
         self.0.max_levels = Some(levels);
+        self
+    }
+
+    /// Caps the library level at that of the member's log at its start, unless the member is new.
+    #[doc(hidden)]
+    pub const fn hold_library_level(mut self) -> Self {
+        self.0.holds_library_level = true;
         self
     }
 

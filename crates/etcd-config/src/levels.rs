@@ -2,7 +2,7 @@
 
 use oarlock_membership::{Levels, ParseLevelsError};
 
-/// The lowest levels at which a server runs: the library's floor, and the machine level with history and leases (L10).
+/// The lowest levels at which a server runs: the library's floor, and the machine level with history and leases.
 pub const FLOOR: Levels = Levels::new(7, 1);
 
 pub(crate) fn parse_max_levels(text: &str) -> Result<Levels, String> {

@@ -166,15 +166,21 @@ impl Guard {
 
 impl HostGuard for Guard {
     fn hello(&self, peer: u32) -> Bytes {
-        self.record.hello(peer)
+        let echo = self.handshakes.lock().echo(peer);
+        self.record.hello(peer, echo)
     }
 
-    fn admit(&self, peer: u32, hello: Bytes) -> Result<u64, Refusal> {
+    fn admit(&self, peer: u32, info: &PeerInfo) -> Result<u64, Refusal> {
         if self.failure().is_some() {
             return Err(Refusal::Stopping);
         }
 
-        let hello = Hello::read(hello)?;
+        let hello = Hello::read(info.hello.clone())?;
+        if info.is_anonymous && self.record.is_unproven(peer, &hello) {
+            self.handshakes.lock().set_echo(peer, hello.directory_id());
+            return Err(Refusal::NoSecret);
+        }
+
         let Checked { own, theirs, is_restoring } =
             self.record.check(peer, &hello).map_err(|error| {
                 if matches!(error, Error::Record(LogError::NoSpace { .. })) {
@@ -212,11 +218,14 @@ impl HostGuard for Guard {
     /// A lost host must be told that it is lost, or it would keep serving together with the other lost hosts (H17).
     fn refuse_unlisted(&self, peer: &PeerInfo) -> Refusal {
         let lost = u32::try_from(peer.id).ok().filter(|host| self.record.is_lost(*host));
-        let refusal = lost.and_then(|host| self.admit(host, peer.hello.clone()).err());
+        let refusal = lost.and_then(|host| self.admit(host, peer).err());
         refusal.unwrap_or(Refusal::UnknownMember)
     }
 
     fn refused(&self, peer: u32, refusal: &Refusal) {
+        if *refusal == Refusal::NoSecret {
+            return self.handshakes.lock().note_demand(peer);
+        }
         let outcome = HandshakeOutcome::of_refusal(refusal, self.host, self.record.has_met(peer));
         self.handle_outcome(peer, outcome);
     }

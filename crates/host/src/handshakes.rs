@@ -95,6 +95,10 @@ struct Peer {
     has_admitted: bool,
     /// Whether the peer's last hello showed a restore from copies that is not known to be complete (H19).
     is_restoring: bool,
+    /// The directory id in the last hello that was refused for lack of proof. It is only shown at the peer's URL.
+    echo: u64,
+    /// Whether the peer has refused this host for lack of proof. It runs, and is about to dial back.
+    has_demanded_proof: bool,
     /// When the peer counts as silent if it still has no outcome.
     deadline: Option<Instant>,
 }
@@ -121,6 +125,18 @@ impl Handshakes {
         self.peers.remove(&host);
     }
 
+    pub(crate) fn echo(&self, host: u32) -> u64 {
+        self.peers.get(&host).map_or(0, |peer| peer.echo)
+    }
+
+    pub(crate) fn set_echo(&mut self, host: u32, directory_id: u64) {
+        self.peers.entry(host).and_modify(|peer| peer.echo = directory_id);
+    }
+
+    pub(crate) fn note_demand(&mut self, host: u32) {
+        self.peers.entry(host).and_modify(|peer| peer.has_demanded_proof = true);
+    }
+
     pub(crate) fn set_restoring(&mut self, host: u32, is_restoring: bool) {
         self.peers.entry(host).and_modify(|peer| peer.is_restoring = is_restoring);
     }
@@ -138,6 +154,10 @@ impl Handshakes {
     /// Records the outcome of a handshake. Returns whether the outcome has changed.
     pub(crate) fn record(&mut self, host: u32, outcome: HandshakeOutcome) -> bool {
         let Some(peer) = self.peers.get_mut(&host) else { return false };
+        // The transport reports a refused dial as unreachable too. Only the deadline makes such a peer silent (H11).
+        if peer.has_demanded_proof && outcome == HandshakeOutcome::Silent {
+            return false;
+        }
         if let (Some(_), HandshakeOutcome::Silent)
         | (Some(HandshakeOutcome::Objects(_)), HandshakeOutcome::Disputes(_)) =
             (peer.outcome, outcome)
@@ -216,5 +236,26 @@ impl Handshakes {
             }
         });
         (answers.collect(), objection)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The transport reports a refused dial as unreachable too, although the peer runs and may remember this host.
+    #[test]
+    fn a_peer_that_demands_proof_is_not_silent_before_its_deadline() {
+        let now = Instant::now();
+        let mut handshakes = Handshakes::new(false);
+        handshakes.add(2);
+        handshakes.expire(now);
+
+        handshakes.note_demand(2);
+        handshakes.record(2, HandshakeOutcome::Silent);
+        assert!(handshakes.is_probing(), "H11");
+
+        handshakes.expire(now + PROBE_TIMEOUT);
+        assert!(!handshakes.is_probing());
     }
 }

@@ -229,6 +229,9 @@ pub(crate) struct Hello {
     /// Whether the sender reads proofs of commit (H13).
     #[prost(bool, tag = "8")]
     reads_proofs: bool,
+    /// The directory id that the receiver has claimed in a hello which the sender refused; 0 if there is none.
+    #[prost(fixed64, tag = "9")]
+    echo: u64,
 }
 
 impl Hello {
@@ -240,6 +243,10 @@ impl Hello {
         let reason = "a host of preview 6 or earlier cannot run beside a release after commit 4602a063: upgrade the \
             hosts through that commit, or stop all hosts and start them with the new release";
         Err(Refusal::Protocol { reason: reason.into() })
+    }
+
+    pub(crate) const fn directory_id(&self) -> u64 {
+        self.start.directory_id
     }
 
     pub(crate) fn read(bytes: Bytes) -> Result<Self, Refusal> {
@@ -437,7 +444,7 @@ impl Record {
         self.state.lock().1.start.number
     }
 
-    pub(crate) fn hello(&self, peer: u32) -> Bytes {
+    pub(crate) fn hello(&self, peer: u32, echo: u64) -> Bytes {
         let stored @ Stored { start, peers, lineage, lost, stage, .. } = &self.state.lock().1;
         let ranked = lost.iter().rev().enumerate();
         let named = ranked.filter(|(rank, host)| *rank < LOST_IN_HELLO || **host == peer);
@@ -450,12 +457,22 @@ impl Record {
             stage: *stage,
             restore: stored.restore_id(),
             reads_proofs: true,
+            echo,
         };
         hello.encode_to_vec().into()
     }
 
     pub(crate) fn has_met(&self, peer: u32) -> bool {
         self.state.lock().1.peers.contains_key(&peer)
+    }
+
+    /// Whether anybody could have sent this hello (H29). A host that was met is checked by its own directory id, and a
+    /// lost one is refused anyway. Any other has to know this host's id, which is sent only to the URLs of listed
+    /// hosts.
+    pub(crate) fn is_unproven(&self, peer: u32, hello: &Hello) -> bool {
+        let Stored { start, peers, lost, .. } = &self.state.lock().1;
+        let shown = [hello.echo, hello.yours.map_or(0, |yours| yours.directory_id)];
+        !peers.contains_key(&peer) && !lost.contains(&peer) && !shown.contains(&start.directory_id)
     }
 
     /// Checks each host's start against the other host's record. If both pass, the peer's start is recorded,

@@ -63,6 +63,8 @@ pub struct Cluster {
     pub(crate) future_voters: BTreeSet<u64>,
     pub(crate) history: Option<History>,
     pub(crate) rescue_proof: Option<Box<RescueProof>>,
+    /// See [`Cluster::secret_digest`].
+    pub(crate) secret_digest: Option<Box<[u8; 32]>>,
 }
 
 /// Why a change is refused. Nothing was changed, and every member refuses it for the same reason.

@@ -223,8 +223,12 @@ impl<S: Service> Setup<S> {
 
     /// Holds the cluster at this [version](Service::VERSION), so that you can still roll back to the program of that
     /// version. Commands of later versions wait until no member has this limit.
+    ///
+    /// That program may have an earlier Oarlock, so a member that has run before also keeps the library's level from
+    /// rising.
     pub fn max_version(self, version: u32) -> Self {
-        self.config(|config| config.max_levels(Levels { machine: version, ..Levels::ALL }))
+        let cap = Levels { machine: version, ..Levels::ALL };
+        self.config(|config| config.max_levels(cap).hold_library_level())
     }
 
     /// Starts although the replay of the log builds another state at this entry, as [`Error::Replay`] has reported.

@@ -1,5 +1,7 @@
 //! The identities of this member and of its peers.
 
+use std::fmt;
+
 use bytes::Bytes;
 
 use crate::Refusal;
@@ -88,7 +90,7 @@ impl Identity {
 }
 
 /// The identity that a peer sent in a handshake. Without TLS it is not proven.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerInfo {
     /// The peer's member id.
@@ -102,10 +104,29 @@ pub struct PeerInfo {
     /// applied the change that added its leader must be able to answer it.
     pub urls: Vec<String>,
     /// The peer's [`Handler::hello`](crate::Handler::hello) for this member: at most 4 KiB, opaque to the transport.
+    /// It may hold a secret, so do not log it.
     pub hello: Bytes,
     /// The largest envelope that the peer reads, in bytes. Larger ones are dropped.
     /// [`Transport::max_frame`](crate::Transport::max_frame) is the limit of this side.
     pub max_frame: usize,
+    /// Whether anybody could have sent this: the peer has dialled, and no CA vouches for it. A node then demands its
+    /// cluster's secret. A transport of your own may set this if it sends its hello only to peers that it has dialled,
+    /// or that [`Handler::admit`](crate::Handler::admit) has accepted.
+    pub is_anonymous: bool,
+}
+
+/// Without the hello.
+impl fmt::Debug for PeerInfo {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PeerInfo")
+            .field("id", &self.id)
+            .field("cluster", &self.cluster)
+            .field("incarnation", &self.incarnation)
+            .field("urls", &self.urls)
+            .field("max_frame", &self.max_frame)
+            .field("is_anonymous", &self.is_anonymous)
+            .finish_non_exhaustive()
+    }
 }
 
 impl PeerInfo {
@@ -130,11 +151,11 @@ impl PeerInfo {
             urls: Vec::new(),
             hello: Bytes::new(),
             max_frame: usize::MAX,
+            is_anonymous: false,
         }
     }
 }
 
-/// A number from the system's randomness, which no generator of the program affects.
 /// A number from the system, which a forked process does not repeat.
 pub(crate) fn random_id() -> u64 {
     getrandom::u64().expect("the system has random numbers")

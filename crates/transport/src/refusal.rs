@@ -65,6 +65,13 @@ pub enum Refusal {
         /// The hosts in the certificate, and those that are needed. At most 512 bytes are sent.
         reason: String,
     },
+    /// The side that is refused has neither a verified certificate nor the cluster's secret. A new member learns the
+    /// secret when a member dials it, so try again.
+    #[error(
+        "the refused side lacks the cluster's secret, which it learns when a member dials it: make it reachable at its \
+         peer URL, or use TLS with a CA"
+    )]
+    NoSecret,
 }
 
 fn wrong_cluster(ours: u64, theirs: u64) -> String {
@@ -101,6 +108,7 @@ impl Refusal {
             Self::Busy => "busy",
             Self::Stopping => "stopping",
             Self::NoAnswer => "no_answer",
+            Self::NoSecret => "no_secret",
         }
     }
 }

@@ -175,6 +175,11 @@ pub trait Transport: Send + Sync + 'static {
     /// [`SnapshotSendError::PeerRemoved`].
     fn remove_peer(&self, id: u64);
 
+    /// Whether [anonymous](crate::PeerInfo::is_anonymous) peers can dial this transport. The default is `false`.
+    fn accepts_anonymous(&self) -> bool {
+        false
+    }
+
     /// The largest size of an envelope in bytes: its content, 4 bytes for each payload, and a few hundred more. Larger
     /// ones are dropped, so the owner has to create smaller ones. The default is no limit.
     fn max_frame(&self) -> usize {
@@ -261,6 +266,10 @@ impl<T: Transport + ?Sized> Transport for Arc<T> {
 
     fn remove_peer(&self, id: u64) {
         (**self).remove_peer(id);
+    }
+
+    fn accepts_anonymous(&self) -> bool {
+        (**self).accepts_anonymous()
     }
 
     fn max_frame(&self) -> usize {

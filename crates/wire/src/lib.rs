@@ -17,6 +17,10 @@ pub use proposal::{AttributeUpdate, ComparisonStep, Payload, Verdict, Window, Wi
 #[doc(hidden)]
 pub use proposal::{LogSummary, is_command, last_covered, split_command};
 
+mod secret;
+#[doc(hidden)]
+pub use secret::Secret;
+
 mod snapshot_head;
 pub use snapshot_head::{SnapshotHead, SnapshotHeadError};
 

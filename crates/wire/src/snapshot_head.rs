@@ -7,8 +7,7 @@
 //! ```
 //!
 //! The head is protobuf: version, position, configuration, members, the window of applied proposals, data directory
-//! ids, and in version 2 the levels. Version 1 means levels 0 and 0, and its bytes must never change, because members
-//! at library level 0 read them.
+//! ids, and in version 2 the levels and the cluster's secret. Version 1 means levels 0 and 0.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -19,7 +18,7 @@ use oarlock_membership::{Cluster, DEFAULT_MAX_LEARNERS, Levels, record};
 use prost::Message;
 
 use crate::proposal::{LogSummary, Window};
-use crate::{levels, peer};
+use crate::{Secret, levels, peer};
 
 const MAGIC: [u8; 8] = *b"OARSNAP1";
 /// Begins a head without content. An older version refuses the file, instead of restoring an empty state from it.
@@ -41,6 +40,7 @@ pub struct SnapshotHead {
     /// The data directory ids that members have published, by member.
     pub directory_ids: BTreeMap<u64, u64>,
     summary: Option<Box<LogSummary>>,
+    secret: Option<Secret>,
 }
 
 /// Why the head of a snapshot cannot be used.
@@ -107,6 +107,8 @@ struct HeadRecord {
     machine_level: u32,
     #[prost(message, optional, tag = "10")]
     summary: Option<LogSummary>,
+    #[prost(message, optional, tag = "11")]
+    secret: Option<Secret>,
 }
 
 impl HeadRecord {
@@ -148,7 +150,7 @@ impl SnapshotHead {
         window: Window,
         directory_ids: BTreeMap<u64, u64>,
     ) -> Self {
-        Self { mark, cluster, window, directory_ids, summary: None }
+        Self { mark, cluster, window, directory_ids, summary: None, secret: None }
     }
 
     /// The limit for an encoded head in bytes, so that it fits into the head of a message.
@@ -179,6 +181,7 @@ impl SnapshotHead {
             library_level: levels.library,
             machine_level: levels.machine,
             summary: self.summary().cloned(),
+            secret: self.secret,
         };
         record.encode_to_vec().into()
     }
@@ -211,7 +214,8 @@ impl SnapshotHead {
             .map(|directory_id| (directory_id.member, directory_id.directory_id))
             .collect();
         let mark = SnapshotMark { index: record.index, term: record.term, conf_state };
-        Ok(Self::new(mark, cluster, window, directory_ids).with_summary(record.summary))
+        let head = Self::new(mark, cluster, window, directory_ids);
+        Ok(head.with_summary(record.summary).with_secret(record.secret))
     }
 
     /// The summary of the log up to this snapshot, if the head has one.
@@ -234,6 +238,21 @@ impl SnapshotHead {
     #[must_use]
     pub fn with_summary(mut self, summary: Option<LogSummary>) -> Self {
         self.summary = summary.filter(LogSummary::is_well_formed).map(Box::new);
+        self
+    }
+
+    /// The cluster's secret, if its entry is in this snapshot.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn secret(&self) -> Option<Secret> {
+        self.secret
+    }
+
+    /// Replaces the [secret](Self::secret).
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_secret(mut self, secret: Option<Secret>) -> Self {
+        self.secret = secret;
         self
     }
 

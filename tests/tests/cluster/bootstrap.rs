@@ -1,6 +1,11 @@
-//! The levels at which servers bootstrap a cluster (L11). Members that are capped at 0.0 stand in for earlier releases.
+//! The levels at which servers bootstrap a cluster (L11).
 
 use crate::util::{EX_CONFIG, SOON, joiner, put_eventually};
+use oarlock_raftnode::bootstrap::{Boot, boot};
+use oarlock_raftnode::membership::{self, ProposalId};
+use oarlock_raftnode::raft::eraftpb::EntryType;
+use oarlock_raftnode::storage::{LogBatch, LogStore, WalOptions, convert};
+use oarlock_raftnode::wire::{AttributeUpdate, Payload};
 use oarlock_tests::{Cluster, Member, Outcome, eventually, http_get, scenario, server_binary};
 
 const FAST: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
@@ -37,19 +42,63 @@ fn two_of_three_founders_keep_the_history_of_their_first_write() {
     });
 }
 
+/// Gives the first `count` founders the log of a cluster at level 0.0 (L9) in which they have run.
+fn bootstrap_at_level_0(cluster: &Cluster, count: usize) -> Outcome {
+    let flags = cluster.members.iter().map(|member| &member.flags);
+    let list: Vec<_> = flags.map(|flags| (&*flags.name, [flags.peer_url()])).collect();
+    let founders = membership::Cluster::from_initial(&cluster.members[0].flags.token, &list)?;
+
+    let mut stores = Vec::new();
+    let mut entries = Vec::new();
+    for Member { flags, .. } in &cluster.members[..count] {
+        let member = founders.member_by_name(&flags.name).expect("it is listed").id;
+        let mut store = WalOptions::new(flags.data_dir.join("member")).create()?;
+        let snapshots = store.snapshots();
+        let how = Boot::New { id: member, cluster: founders.clone() };
+        let directory_id = boot(&mut store, &*snapshots, &how)?.directory_id;
+        stores.push(store);
+
+        let (name, client_urls) = (flags.name.clone(), vec![flags.client_url()]);
+        let update = AttributeUpdate::Publish { member, name, client_urls, directory_id };
+        let id = ProposalId { origin: member, incarnation: 1, sequence: 1 };
+        let index = (list.len() + entries.len() + 1) as u64;
+        let data = Payload::Attributes { id, update }.encode();
+        entries.push(convert::entry(index, 2, EntryType::EntryNormal, data));
+    }
+
+    for mut store in stores {
+        let hard_state = Some(convert::hard_state(2, 0, (list.len() + count) as u64));
+        store.append(&LogBatch { entries: &entries, hard_state, ..LogBatch::default() })?;
+        store.sync()?;
+    }
+    Ok(())
+}
+
 #[test]
-fn an_older_cluster_names_what_it_lacks_takes_a_late_founder_and_refuses_a_wiped_one() {
+fn a_cluster_at_level_0_rises_to_the_floor_and_serves_with_one_member_down() {
+    scenario("level-0-minority", |scratch| {
+        let mut cluster = Cluster::prepare(scratch.path(), 3, &FAST, &server_binary()?)?;
+        bootstrap_at_level_0(&cluster, 3)?;
+        start_two(&mut cluster)?;
+
+        let client = cluster.client(0)?;
+        let revision = put_eventually(&client, "k", "v", SOON)?;
+        client.compact(revision)?;
+        assert_eq!(cluster.client(1)?.get("k")?.map(|it| it.mod_revision), Some(revision));
+        assert_eq!(cluster.members[0].metric("oarlock_library_level")?, 7.0, "L10");
+        assert_eq!(cluster.members[0].metric("oarlock_machine_level")?, 1.0, "L1");
+
+        cluster.members[2].start()?;
+        put_eventually(&cluster.client(2)?, "k", "w", SOON).map(drop)
+    });
+}
+
+#[test]
+fn a_cluster_at_level_0_takes_a_late_founder_and_refuses_a_wiped_one() {
     scenario("older-founders", |scratch| {
         let mut cluster = Cluster::prepare(scratch.path(), 3, &FAST, &server_binary()?)?;
-        for member in &mut cluster.members[..2] {
-            member.flags.extra.push("--max-levels=0.0".into());
-        }
+        bootstrap_at_level_0(&cluster, 2)?;
         start_two(&mut cluster)?;
-        let ready = readyz(&cluster.members[0])?;
-        assert!(ready.contains("no leases") && ready.contains("is not connected"), "{ready}");
-        eventually("a warning", SOON, || {
-            cluster.members[0].log_text().contains("no leases").then_some(())
-        })?;
 
         cluster.members[2].start()?;
         let client = cluster.client(0)?;
@@ -130,6 +179,7 @@ fn two_of_three_founders_take_users_and_then_a_late_founder_of_an_earlier_releas
         let mut cluster = Cluster::prepare(scratch.path(), 3, &[], &server_binary()?)?;
         start_two(&mut cluster)?;
         cluster.client(0)?.add_user("app", &[])?;
+        assert_eq!(cluster.members[0].metric("oarlock_library_level")?, 7.0, "L1");
         cluster.members[2].flags.extra.push("--max-levels=7.4".into());
         cluster.members[2].start()?;
         put_eventually(&cluster.client(2)?, "k", "v", SOON).map(drop)

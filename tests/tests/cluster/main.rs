@@ -26,6 +26,7 @@ mod refusals;
 mod repair;
 mod request_limits;
 mod rescue;
+mod secret;
 mod snapshots;
 mod stops;
 mod sync_before_answer;

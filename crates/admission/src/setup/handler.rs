@@ -266,6 +266,10 @@ impl Call<'_> {
                     .ok_or("another member is being replaced")?;
                 self.replace(&urls, &cluster).await
             }
+            None if !has_tls && !self.is_waiting_at(&request.url).await => Err(format!(
+                "no process waits to join at {}: make the new member reachable at that URL, or use TLS with a CA",
+                request.url
+            )),
             None => self.add(&urls, &cluster).await,
         }
     }
@@ -282,6 +286,12 @@ impl Call<'_> {
         Ok(JoinAnswer::Listed)
     }
 
+    /// Whether a process without a member answers at `url`. With TLS, its certificate has to fit the URL.
+    async fn is_waiting_at(&self, url: &str) -> bool {
+        let plan = as_cluster(self.asker.ask(url, QUERY_PLAN, Bytes::new()).await);
+        matches!(plan, Ok(Some(_)))
+    }
+
     fn new_member(&self, urls: &[String], cluster: &Cluster) -> Member {
         cluster.new_member(urls, self.asker.network.unix_time().as_secs())
     }
@@ -291,9 +301,7 @@ impl Call<'_> {
         let url = &urls[0];
         let connected = self.node.connected()?;
         let runs = |member: &Member| member.id == self.handler.id || connected.contains(&member.id);
-        // Only a process without a member answers this query. With TLS, its certificate has to fit the URL.
-        let plan = as_cluster(self.asker.ask(url, QUERY_PLAN, Bytes::new()).await);
-        let is_waiting = matches!(plan, Ok(Some(_)));
+        let is_waiting = self.is_waiting_at(url).await;
         let limit = self.node.max_learners()?.unwrap_or(cluster.max_learners());
         let Replacement { old, is_voter, rest } =
             Replacement::plan(cluster, url, is_waiting, runs, limit)?;

@@ -226,7 +226,7 @@ fn bootstrap_at_snapshot(
     write(id, store, &batch)?;
 
     let mut ids = LoggedIds::default();
-    ids.install(cluster.history());
+    ids.install(Some(&head));
     Ok(Recovered::new(BootState {
         ids,
         level_upgrades: LevelUpgrades::after(cluster.levels()),

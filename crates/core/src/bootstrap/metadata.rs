@@ -133,6 +133,23 @@ pub(super) fn with_restoring(record: &[u8], index: u64) -> Bytes {
     [record, &Restoring { index }.encode_to_vec()].concat().into()
 }
 
+/// An extension field with the digest of the secret that the cluster had when this member joined it (M27).
+#[derive(Clone, PartialEq, Message)]
+struct Joined {
+    #[prost(bytes = "vec", tag = "22")]
+    secret_digest: Vec<u8>,
+}
+
+pub(super) fn secret_digest(record: &[u8]) -> Option<[u8; 32]> {
+    Joined::decode(record).ok()?.secret_digest.try_into().ok()
+}
+
+/// An encoded record with this digest; `None` leaves it as it is.
+pub(super) fn with_secret_digest(record: &[u8], digest: Option<[u8; 32]>) -> Bytes {
+    let secret_digest = digest.map(Vec::from).unwrap_or_default();
+    [record, &Joined { secret_digest }.encode_to_vec()].concat().into()
+}
+
 /// The fields of a verdict. Protobuf keeps the last value of a repeated tag, so `version` overrides the record's.
 #[derive(Clone, PartialEq, Message)]
 struct VerdictFields {
@@ -190,10 +207,11 @@ impl Metadata {
     /// Encodes the record that replaces `previous`, and keeps the fields of `previous` that this type does not have.
     pub(super) fn encode_over(&self, previous: &[u8]) -> Bytes {
         let record = self.encode_rescued(previous, rescue_proof(previous));
+        let record = with_secret_digest(&record, secret_digest(previous));
         verdict(previous).map_or_else(|| record.clone(), |verdict| with_verdict(&record, verdict))
     }
 
-    /// As [`encode_over`](Self::encode_over), with this proof, and without a verdict.
+    /// As [`encode_over`](Self::encode_over), with this proof, and without a verdict or a secret's digest.
     pub(super) fn encode_rescued(&self, previous: &[u8], proof: Option<RescueProof>) -> Bytes {
         let record = [&self.encode()[..], &Rescues { proof }.encode_to_vec()].concat();
         let record = with_max_learners(&record, max_learners(previous));

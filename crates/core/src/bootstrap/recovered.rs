@@ -15,7 +15,7 @@ use raft::eraftpb::HardState;
 use super::{Metadata, stored_metadata, write_metadata};
 #[cfg(doc)]
 use super::{MetadataError, forget_promises};
-use crate::log_view::{ConfChangeIndex, HistoryState, LoggedIds};
+use crate::log_view::{ConfChangeIndex, HistoryState, LoggedIds, SecretState};
 use crate::{Config, LogView, StartError};
 
 /// The highest bootstrap levels that are tried for a cluster's id. Each pair of levels costs one hash.
@@ -226,6 +226,13 @@ impl Recovered {
         let is_settled =
             self.ids.is_committed(commit) && self.known_directory_ids().contains_key(&self.id);
         HistoryState { history: self.ids.history(), is_settled, commit }
+    }
+
+    /// What the log says of the cluster's secret.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn secret(&self) -> SecretState {
+        self.ids.secret(self.hard_state.commit)
     }
 
     /// The summary of the log, as a hello would have it (M20).

@@ -174,6 +174,7 @@ impl PreparedRescue {
         rescued.changes.append(&entries);
         rescued.level_upgrades.append(&entries); // keeps the level upgrades in the entries that remain (L7)
         rescued.ids.append(&entries);
+        rescued.ids.joined_digest = None; // a log that lacks the secret gets a new one
         rescued.summary.truncate(0); // it may name discarded entries, and no peer shares the earlier terms
         rescued.last_index = hard_state.commit;
         rescued.hard_state = hard_state;

@@ -9,7 +9,10 @@ use oarlock_wire::{LogSummary, Payload, SnapshotHead, Window, is_command};
 use raft::eraftpb::{Entry, EntryType, HardState};
 
 use super::checks::{Boundaries, FoundSnapshot, check_log, find_snapshot, newest_stored};
-use super::metadata::{max_learners, rescue_proof, restoring, verdict, with_max_learners};
+use super::metadata::{
+    max_learners, rescue_proof, restoring, secret_digest, verdict, with_max_learners,
+    with_secret_digest,
+};
 use super::{BootError, BootState, Metadata, Recovered};
 use crate::log;
 use crate::log_view::{ConfChangeIndex, LoggedIds};
@@ -79,12 +82,15 @@ pub(super) fn join(
     // the boot.
     let kept_max_learners = Some(cluster.max_learners()).filter(|max| *max != DEFAULT_MAX_LEARNERS);
     let record = with_max_learners(&metadata.encode(), kept_max_learners);
+    let record = with_secret_digest(&record, cluster.secret_digest());
     write(id, store, &LogBatch { metadata: Some(record), ..LogBatch::default() })?;
     log::info!(target: LOG_TARGET, "member {id:x} joins cluster {:x}", cluster.id());
 
+    let mut state = fresh(metadata);
+    state.ids.joined_digest = cluster.secret_digest().map(Box::new);
     let joined_levels = cluster.levels();
     let cluster = Cluster::new(cluster.id()).with_max_learners(cluster.max_learners());
-    Ok(Recovered::new(BootState { cluster, joined_levels, kept_max_learners, ..fresh(metadata) }))
+    Ok(Recovered::new(BootState { cluster, joined_levels, kept_max_learners, ..state }))
 }
 
 /// Continues from the log, in a new incarnation.
@@ -169,7 +175,8 @@ pub(super) fn recover(
     let mut level_upgrades =
         LevelUpgrades::after(head.as_ref().map_or(Levels::ZERO, |head| head.cluster.levels()));
     let mut ids = LoggedIds::default();
-    ids.install(head.as_ref().and_then(|head| head.cluster.history()));
+    ids.install(head.as_ref());
+    ids.joined_digest = secret_digest(&state.metadata).map(Box::new);
     let mut summary = head.as_ref().and_then(SnapshotHead::summary).cloned().unwrap_or_default();
     let mut previous_term = mark.as_ref().map_or(0, |mark| mark.term);
     let mut library_entries = Vec::new();

@@ -30,7 +30,7 @@ impl Config {
             fixed heartbeat_interval election_ticks pre_vote check_quorum initial_tick_advance lease_drift
                 request_timeout stop_timeout comparison_interval max_size_per_msg max_inflight_msgs max_inflight_bytes
                 max_uncommitted_bytes max_waiting_proposals tail_cache_bytes write_mode seed max_levels
-                shared_passes defer_commit_notices is_hosted min_machine_level;
+                shared_passes defer_commit_notices is_hosted min_machine_level holds_library_level;
             lower max_request_bytes;
             free snapshot_count snapshot_bytes small_state_bytes snapshot_catchup_entries snapshot_catchup_bytes
                 restore_log_bytes max_apply_bytes max_apply_backlog max_unsynced_bytes max_learners founding_delay

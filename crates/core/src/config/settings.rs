@@ -46,6 +46,7 @@ pub struct Settings {
     pub seed: Option<u64>,
     pub lease_drift: Option<u32>,
     pub max_levels: Option<Levels>,
+    pub holds_library_level: bool,
     pub max_learners: Option<u64>,
     pub comparison_interval: Duration,
 }

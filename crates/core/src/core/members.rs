@@ -144,7 +144,7 @@ impl Core {
 
     pub(super) fn adopt_snapshot(&mut self, mark: &SnapshotMark, head: SnapshotHead) {
         self.changes.applied = self.changes.applied.max(mark.index);
-        self.ids.restore(head.cluster.history());
+        self.ids.restore(&head);
         let head = head.inherit_max_learners(&self.cluster);
         self.level_upgrades.restore(head.cluster.levels());
         self.cluster = Arc::new(head.cluster);

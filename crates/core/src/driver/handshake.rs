@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use oarlock_membership::{Cluster, Levels};
 use oarlock_transport::{PeerInfo, Refusal};
-use oarlock_wire::levels::{self, LevelGate};
-use oarlock_wire::{Hello, LogSummary};
+use oarlock_wire::levels::{self, LevelGate, NotReadable};
+use oarlock_wire::{Hello, LogSummary, Secret};
 
 use crate::bootstrap::Recovered;
 use crate::core::{Acknowledged, Core};
-use crate::log_view::HistoryState;
+use crate::log_view::{HistoryState, SecretState};
 use crate::{Config, Role, StartError, Vitals};
 
 const REMEDY: &str = "remove this member and add it as a new one; move its data directory aside, and delete that \
@@ -40,7 +40,11 @@ pub fn level_gate(
         return Err(StartError::Level { needed, reads }); // this program cannot read the log (L4)
     }
 
-    let cap = config.max_levels.unwrap_or(Levels::ALL);
+    let mut cap = config.max_levels.unwrap_or(Levels::ALL);
+    // A new member has no program to roll back to, and has to read the levels of the cluster that it joins.
+    if config.holds_library_level && recovered.known_directory_ids().contains_key(&recovered.id) {
+        cap.library = levels::FLOOR;
+    }
     Ok(LevelGate::new(reads.lower(cap).higher(needed), level_upgrades.clone()))
 }
 
@@ -69,6 +73,8 @@ pub struct LocalNode<'a> {
     pub matched_term: u64,
     /// The data directory ids in the whole log, by member.
     pub directory_ids: &'a BTreeMap<u64, u64>,
+    /// The secret that it [shows](SecretState::shown) to this peer.
+    pub secret: Option<Secret>,
 }
 
 impl LocalNode<'_> {
@@ -96,6 +102,7 @@ impl LocalNode<'_> {
             is_settled: self.history.is_settled,
             summary: self.summary.filter(|_| self.history.is_settled).cloned(),
             receiver_directory_id: self.directory_ids.get(&peer).copied().unwrap_or(0),
+            secret: self.secret,
         };
         hello.encode()
     }
@@ -112,18 +119,20 @@ pub struct KnownPeer {
     pub acknowledged: Option<Acknowledged>,
     /// The history of this node, which the peer has to share.
     pub history: HistoryState,
-    /// The levels that every running member reads (L10).
+    /// The levels that every running member reads.
     pub floor: Levels,
+    /// The levels of this node's log.
+    pub levels: Levels,
+    /// What this node demands of an anonymous peer.
+    pub secret: SecretState,
+    /// The start nonce with which the peer was admitted last; 0 if it was not.
+    pub admitted_start: u64,
 }
 
-/// Checks the identity of a peer, and whether its log has lost entries. `may_have_grown` says whether this start of the
-/// peer may have acknowledged more entries since it sent the hello.
-pub fn check_hello(
-    hello: &Bytes,
-    known: KnownPeer,
-    may_have_grown: impl FnOnce(&Hello) -> bool,
-) -> Result<Hello, Refusal> {
-    let hello = Hello::decode(hello.clone())
+/// Checks the identity of a peer, whether its log has lost entries, and whether it is a member at all. Record nothing
+/// that a refused peer has said, and do not dial its URLs: a hello would show it the secret.
+pub fn check_hello(peer: &PeerInfo, known: KnownPeer) -> Result<Hello, Refusal> {
+    let hello = Hello::decode(peer.hello.clone())
         .map_err(|error| Refusal::Protocol { reason: error.to_string() })?;
     if !hello.levels().covers(known.floor) {
         let reads = hello.levels();
@@ -159,16 +168,41 @@ pub fn check_hello(
     if known.is_removed {
         return Err(Refusal::Removed);
     }
+
+    // A start that was admitted before may have acknowledged more entries since it sent this hello.
+    let was_admitted = hello.start_nonce != 0 && hello.start_nonce == known.admitted_start;
     if let Some(matched) = known.acknowledged.map(|known| known.must_reach(hello.term))
         && hello.last_index < matched
-        && !may_have_grown(&hello)
+        && !was_admitted
     {
         let last = hello.last_index;
         return Err(Refusal::rejected(format!(
             "the log ends at {last}, it had acknowledged {matched}: {REMEDY}"
         )));
     }
+
+    // The secret comes last, so that a wiped, removed or foreign member learns what is wrong with it. Only members are
+    // told a start's nonce, so that proves as much. A member that cannot be dialled needs it during the upgrade.
+    if peer.is_anonymous && !was_admitted && !known.secret.admits(hello.secret) {
+        return Err(without_secret(&hello, known.levels));
+    }
     Ok(hello)
+}
+
+/// The refusal of a peer that lacks the secret. One that could not read it is told so (L2).
+fn without_secret(hello: &Hello, in_log: Levels) -> Refusal {
+    if hello.library_level >= levels::SECRET {
+        return Refusal::NoSecret;
+    }
+    let needed = in_log.higher(Levels::new(levels::SECRET, 0));
+    Refusal::rejected(NotReadable::new(needed, hello.levels()).to_string())
+}
+
+/// Whether member `id` listens to a peer that it refuses for [lack of the secret](Refusal::NoSecret). A sole voter may
+/// run on a copy from before its cluster grew, and draw a secret of its own. Only such a peer can tell it so.
+pub fn heeds_outsiders(id: u64, cluster: &Cluster, vitals: &Vitals) -> bool {
+    // Early in its replay, the first founder of any cluster looks like a sole voter, but it does not lead.
+    vitals.leader == id && cluster.voters().map(|voter| voter.id).eq([id])
 }
 
 fn history_name(state: HistoryState) -> String {
@@ -236,13 +270,11 @@ mod tests {
                 matched,
                 matched_term: 0,
                 directory_ids: &BTreeMap::new(),
+                secret: None,
             };
-            check_hello(
-                &own.hello(1, Levels::ZERO),
-                KnownPeer { acknowledged, ..KnownPeer::default() },
-                |_| false,
-            )
-            .is_ok()
+            let mut peer = PeerInfo::new(2, 1);
+            peer.hello = own.hello(1, Levels::ZERO);
+            check_hello(&peer, KnownPeer { acknowledged, ..KnownPeer::default() }).is_ok()
         };
 
         assert!(is_admitted(20), "the snapshot of entry 20 is being installed");

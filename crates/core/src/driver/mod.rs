@@ -17,7 +17,7 @@ pub mod ticker;
 pub use crate::config::Settings;
 pub use crate::core::{Acknowledged, Hold};
 pub use crate::effects::entry_bytes;
-pub use crate::log_view::HistoryState;
+pub use crate::log_view::{HistoryState, SecretState};
 pub use crate::report::comparison::{Fingerprints, Hashes};
 pub use crate::report::observer::Counters;
 pub use crate::report::subscription::{Subscribers, after};

@@ -501,6 +501,9 @@ mod identity;
 pub use identity::HistoryState;
 pub(crate) use identity::LoggedIds;
 
+mod secret;
+pub use secret::SecretState;
+
 mod tail;
 use tail::Tail;
 

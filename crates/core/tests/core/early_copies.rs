@@ -78,6 +78,7 @@ fn hello_for(sim: &mut Sim, peer: u64) -> Hello {
 fn hello_with(sim: &mut Sim, peer: u64, matched: &BTreeMap<u64, u64>) -> Hello {
     let core = sim.core(1);
     let own = LocalNode {
+        secret: None,
         id: 1,
         directory_id: 1,
         start_nonce: 1,

@@ -231,7 +231,7 @@ impl Check {
 #[cfg(test)]
 mod tests {
     use oarlock_kv::{
-        Level, command,
+        command,
         pb::{AlarmChange, AlarmMember, AlarmType, command::Op},
     };
 
@@ -257,7 +257,6 @@ mod tests {
     #[tokio::test]
     async fn probes_learn_what_is_wrong() {
         let served = Served::start(LIMITS).await;
-        served.fake.kv().raise(Level::History);
         let ok = |text: &str| (200, text.to_owned());
         let unwell = |text: &str| (503, text.to_owned());
         assert_eq!(ask(&served, "/health").await, ok(r#"{"health":"true","reason":""}"#));

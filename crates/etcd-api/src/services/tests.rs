@@ -93,7 +93,15 @@ impl Served {
         access: BrowserAccess,
         json: impl FnOnce(axum::Router, RequestBudget) -> axum::Router,
     ) -> Self {
-        let fake = Fake::new();
+        Self::of(Fake::new(), limits, access, json).await
+    }
+
+    async fn of(
+        fake: Fake,
+        limits: RequestLimits,
+        access: BrowserAccess,
+        json: impl FnOnce(axum::Router, RequestBudget) -> axum::Router,
+    ) -> Self {
         let (stop, stopping) = tokio::sync::watch::channel(false);
         let stream_shutdown = StreamShutdown::new(fake.clone(), ELECTION_TIMEOUT, stopping.clone());
         let data_dir = tempfile::tempdir().expect("a directory");

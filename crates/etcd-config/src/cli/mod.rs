@@ -238,8 +238,8 @@ pub struct ServeFlags {
     #[arg(help_heading = STORAGE)]
     pub(crate) snapshot_catchup_entries: Option<u64>,
     /// The highest levels that this member reads. While one member (in a new cluster: every member) has such a limit,
-    /// the cluster's data stays at these levels, so that all members can go back to an earlier version. The lowest limit
-    /// is 7.1 [default: all that this version reads].
+    /// the cluster's data stays at these levels, so that all members can go back to an earlier version. The lowest
+    /// limit is 7.1 [default: all that this version reads].
     #[arg(long, value_name = "LIBRARY.MACHINE", value_parser = parse_max_levels)]
     #[arg(help_heading = CLUSTERING)]
     pub(crate) max_levels: Option<Levels>,

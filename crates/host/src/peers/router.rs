@@ -39,7 +39,7 @@ pub(super) const MAX_VISITS: usize = 8192;
 pub(crate) trait HostGuard: Send + Sync + 'static {
     fn hello(&self, peer: u32) -> Bytes;
     /// Checks the peer's hello, and returns the peer's start number.
-    fn admit(&self, peer: u32, hello: Bytes) -> Result<u64, Refusal>;
+    fn admit(&self, peer: u32, info: &PeerInfo) -> Result<u64, Refusal>;
     /// The answer to a peer that is not listed.
     fn refuse_unlisted(&self, peer: &PeerInfo) -> Refusal;
     /// The peer has refused this host's dial.
@@ -288,7 +288,7 @@ impl Handler for Router {
             self.links.upgrade().zip(self.guard.upgrade()).ok_or(Refusal::Stopping)?;
         let link = u32::try_from(peer.id).ok().and_then(|id| links.get(id));
         let link = link.ok_or_else(|| guard.refuse_unlisted(peer))?;
-        let start = guard.admit(host(peer.id), peer.hello.clone())?;
+        let start = guard.admit(host(peer.id), peer)?;
 
         link.start.fetch_max(start, Relaxed);
         link.questions.note_connection();

@@ -8,7 +8,6 @@ use oarlock_host::grouplog::{LogBatch, LogStore};
 use oarlock_host::raftnode::membership::{Change, Cluster, Member};
 use oarlock_host::raftnode::transport::{MemNetwork, PeerInfo, Refusal};
 use oarlock_host::{Error, ManualHost};
-use prost::Message;
 
 use crate::support::{Lists, Sites, log_options};
 
@@ -94,25 +93,6 @@ fn a_lost_host_without_proofs_is_told_that_it_is_lost() {
 
     let reason = "host 2 was declared lost by a rescue: use a new host id (undisputed)";
     assert_eq!(answer, Err(Refusal::rejected(reason)));
-}
-
-/// After a rollback, previews 7 to 11 take a peer that is missing from this field for one without proofs.
-#[test]
-fn an_admitted_host_is_stored_as_a_reader_of_proofs() {
-    #[derive(Message)]
-    struct Stored {
-        #[prost(uint32, repeated, tag = "14")]
-        proof_readers: Vec<u32>,
-    }
-
-    let sites = Sites::new(2);
-    let (process, answer) = greeted(&sites, RECORD, &[HELLO, READS_PROOFS].concat());
-    assert_eq!(answer, Ok(()));
-    drop(process);
-
-    let log = log_options().open(sites.path(1).join("log")).expect("it is closed");
-    let record = log.open_group(0).expect("it exists").state().expect("no fault").metadata;
-    assert_eq!(Stored::decode(record).expect("a record").proof_readers, [2]);
 }
 
 #[test]

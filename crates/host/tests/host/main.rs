@@ -8,6 +8,7 @@ mod isolation;
 mod kill;
 mod maintenance;
 mod moves;
+mod outsiders;
 mod rescue;
 mod sleep;
 mod splits;

@@ -222,11 +222,12 @@ fn the_members_of_a_child_derive_one_history_from_their_parents() {
 }
 
 #[test]
-fn two_of_three_founders_raise_the_machine_level_but_the_history_id_needs_all() {
+fn two_of_three_founders_raise_the_machine_level_and_draw_a_history_id() {
     let mut fleet = Fleet::new(3, 1);
     fleet.start(&[1, 2]);
     let [node, _] = [1, 2].map(|host| fleet.create(host, 1, &[1, 2, 3]).expect("it is admitted"));
-    fleet.until("the level is upgraded", |_| node.cluster().levels() == Levels::new(4, 1));
+    fleet.until("the level is upgraded", |_| node.cluster().levels() == Levels::new(7, 1));
+    assert!(node.cluster().history().is_some(), "L1");
     fleet.steps(40);
     fleet.start(&[3]);
     fleet.bootstrap(1, &[1, 2, 3]);

@@ -144,7 +144,8 @@ impl Run {
         self.count("changed lists of founders", is_changed);
         let founders = if is_changed { &[1, 2, 3, 4][..] } else { &FOUNDERS };
         self.until("all have probed", |it| {
-            new.iter().all(|host| !it.fleet.processes[host].is_probing())
+            let has_failed = |host| it.fleet.host(host).wait_failure(Duration::ZERO).is_some();
+            new.iter().all(|host| !it.fleet.processes[host].is_probing() || has_failed(*host))
         });
         for (group, founders) in [(GROWN, &[1][..]), (SHARED, founders)] {
             for &host in founders.iter().filter(|it| new.contains(it) || FOUNDERS.contains(it)) {

@@ -211,8 +211,10 @@ impl Network {
     }
 
     fn dial(&self, pair @ (from, to): Pair, sender: &dyn Handler, receiver: &dyn Handler) {
-        let welcomed = self.greet(pair, sender, receiver).inspect_err(|it| sender.refused(to, it));
-        let is_admitted = welcomed.and_then(|()| self.greet((to, from), receiver, sender)).is_ok();
+        let welcomed =
+            self.greet(pair, sender, receiver, true).inspect_err(|it| sender.refused(to, it));
+        let is_admitted =
+            welcomed.and_then(|()| self.greet((to, from), receiver, sender, false)).is_ok();
         let state = &mut *self.0.lock();
         let connection = state.connections.get_mut(&pair).expect("none is removed");
         connection.since = is_admitted.then(&*state.processes[&from].clock);
@@ -224,9 +226,13 @@ impl Network {
         (from, to): Pair,
         sender: &dyn Handler,
         receiver: &dyn Handler,
+        is_anonymous: bool,
     ) -> Result<(), Refusal> {
         let identity = self.0.lock().processes[&from].identity.clone();
-        receiver.admit(&PeerInfo::from_identity(&identity, sender.hello(to)))?;
+        let mut peer = PeerInfo::from_identity(&identity, sender.hello(to));
+        peer.is_anonymous = is_anonymous;
+        receiver.admit(&peer)?;
+
         let mut state = self.0.lock();
         if !state.processes[&to].has_wrong_disk {
             assert!(

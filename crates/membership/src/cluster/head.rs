@@ -48,7 +48,7 @@ pub enum HeadError {
 crate::debug::debug_as_message!(HeadError);
 
 /// The parts of a cluster that a [`ClusterRecord`] does not have. These fields follow those of the record in the same
-/// bytes, take no space while they are empty, and are skipped by preview 1.
+/// bytes, and take no space while they are empty.
 #[derive(Clone, PartialEq, Message)]
 struct Extension {
     #[prost(btree_map = "fixed64, fixed64", tag = "16")]
@@ -61,13 +61,16 @@ struct Extension {
     history: Option<History>,
     #[prost(message, optional, tag = "20")]
     rescue_proof: Option<RescueProof>,
+    #[prost(bytes = "vec", tag = "21")]
+    secret_digest: Vec<u8>,
 }
 
 /// # Encoding and decoding
 impl Cluster {
     /// Encodes this cluster as a [`ClusterRecord`], for the head (metadata) of a snapshot. Equal clusters give equal
     /// bytes. Profiles, awaited promotions and the history follow the record. In a report, so do the [ids of data
-    /// directories](Self::directory_id) and the [proof of a rescue](Self::rescue_proof).
+    /// directories](Self::directory_id), the [proof of a rescue](Self::rescue_proof) and the
+    /// [digest of the secret](Self::secret_digest).
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = ClusterRecord::from(self).encode_to_vec();
@@ -77,6 +80,7 @@ impl Cluster {
             future_voters: self.future_voters.iter().copied().collect(),
             history: self.history,
             rescue_proof: self.rescue_proof().cloned(),
+            secret_digest: self.secret_digest().map(Vec::from).unwrap_or_default(),
         };
         bytes.extend(extension.encode_to_vec());
         bytes
@@ -88,11 +92,19 @@ impl Cluster {
     /// [`HeadError`]. No input causes a panic.
     pub fn decode(bytes: &[u8]) -> Result<Self, HeadError> {
         let cluster: Self = ClusterRecord::decode(bytes)?.try_into()?;
-        let Extension { directory_ids, profiles, future_voters, history, rescue_proof } =
-            Extension::decode(bytes)?;
+        let Extension {
+            directory_ids,
+            profiles,
+            future_voters,
+            history,
+            rescue_proof,
+            secret_digest,
+        } = Extension::decode(bytes)?;
         let future_voters = future_voters.into_iter().collect();
         let cluster = Self { directory_ids, profiles, future_voters, history, ..cluster };
-        Ok(cluster.with_rescue_proof(rescue_proof))
+        Ok(cluster
+            .with_rescue_proof(rescue_proof)
+            .with_secret_digest(secret_digest.try_into().ok()))
     }
 }
 

@@ -118,4 +118,17 @@ impl Cluster {
     pub fn with_rescue_proof(self, proof: Option<RescueProof>) -> Self {
         Self { rescue_proof: proof.map(Box::new), ..self }
     }
+
+    /// The SHA-256 of the cluster's secret, by which a joiner recognises the members before it has the secret itself.
+    /// Always `None` in the applied membership.
+    #[must_use]
+    pub fn secret_digest(&self) -> Option<[u8; 32]> {
+        self.secret_digest.as_deref().copied()
+    }
+
+    /// The same cluster as the report of a member whose secret has this [digest](Self::secret_digest).
+    #[must_use]
+    pub fn with_secret_digest(self, digest: Option<[u8; 32]>) -> Self {
+        Self { secret_digest: digest.map(Box::new), ..self }
+    }
 }

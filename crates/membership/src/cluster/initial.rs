@@ -163,6 +163,7 @@ impl Cluster {
             future_voters: BTreeSet::new(),
             history: None,
             rescue_proof: None,
+            secret_digest: None,
         }
     }
 

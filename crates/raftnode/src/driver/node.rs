@@ -111,6 +111,8 @@ pub(super) struct Node {
     compaction: compaction::Compaction,
     comparisons: comparison::Comparisons,
     publisher: Publisher,
+    /// When to look next whether the peer port is open to outsiders.
+    checks_port_at: Instant,
 }
 
 impl Node {
@@ -171,6 +173,7 @@ impl Node {
             compaction: compaction::Compaction::new(&shared, &core, state_applied),
             comparisons: comparison::Comparisons::new(&shared),
             publisher: Publisher::new(now),
+            checks_port_at: now + levels::OPEN_PORT_GRACE,
             core,
             shared,
             waiters,

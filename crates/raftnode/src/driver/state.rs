@@ -22,7 +22,7 @@ use oarlock_admission::DerivedUrl;
 use oarlock_core::bootstrap::Recovered;
 use oarlock_core::driver::apply::Applier;
 use oarlock_core::driver::publish::Attributes;
-use oarlock_core::driver::{Counters, HistoryState, Subscribers, after};
+use oarlock_core::driver::{Counters, HistoryState, SecretState, Subscribers, after};
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{Comparison, Config, NodeEnd, Observer, StartError, Status, Vitals, WaitError};
 use oarlock_logstore::{SnapshotId, SnapshotStore};
@@ -118,7 +118,7 @@ pub(crate) struct NodeState {
     /// The commit index that the log had when the node started.
     pub(crate) commit_at_start: u64,
     /// A random number for each start: see
-    /// [`Hello::start_nonce`](oarlock_wire::Hello::start_nonce).
+    /// [`Hello::start_nonce`](oarlock_wire::Hello::start_nonce). It admits its bearer, so no query may tell it (M27).
     pub(crate) start_nonce: u64,
     pub(crate) inbox: CachePadded<Inbox>,
     pub(crate) counters: Counters,
@@ -187,6 +187,7 @@ pub(crate) struct Published {
     /// Followers that answer this leader but accept no entries, and since when.
     pub(crate) stuck: BTreeMap<u64, Instant>,
     pub(crate) history: HistoryState,
+    pub(crate) secret: SecretState,
     /// The summary of the log for hellos; `None` on a host.
     pub(crate) summary: Option<Box<LogSummary>>,
     /// The data directory ids in the whole log.
@@ -210,6 +211,7 @@ impl Published {
         Cluster::clone(&self.cluster)
             .with_directory_ids(self.directory_ids.clone())
             .with_history(self.history.settled())
+            .with_secret_digest(self.secret.digest())
             .with_rescue_proof(self.rescue_proof.as_deref().cloned())
     }
 }
@@ -301,6 +303,7 @@ impl NodeState {
                 matched_term: 0,
                 stuck: BTreeMap::new(),
                 history: recovered.history(),
+                secret: recovered.secret(),
                 summary: None,
                 directory_ids: recovered.known_directory_ids(),
                 rescue_proof: recovered.rescue_proof().map(Box::new),

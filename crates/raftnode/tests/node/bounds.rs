@@ -142,13 +142,14 @@ fn requests_end_by_their_deadlines_without_a_majority() {
 #[test]
 fn a_node_thread_that_hangs_holds_up_no_call() {
     let config: Config = config()
-        .max_levels(oarlock_raftnode::Levels::ZERO) // the writer's thread would sync the entry of a level upgrade
         .write_mode(WriteMode::Auto)
         .election_ticks(5)
         .request_timeout(Duration::from_millis(200))
         .stop_timeout(Duration::from_millis(200));
     let mut cluster = TestCluster::new(1, config);
     let id = cluster.leader();
+    // The writer's thread would sync the entry of a level upgrade.
+    wait_for("the level upgrade", || cluster.handle(id).cluster().history());
     let (trace, _) = cluster.spy_on(id, false);
     cluster.leader();
 

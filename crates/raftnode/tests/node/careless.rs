@@ -16,7 +16,7 @@ use oarlock_raftnode::storage::{
 };
 use oarlock_raftnode::transport::{Identity, MemNetwork};
 use oarlock_raftnode::{
-    ApplyError, Committed, Levels, NodeBuilder, NodeHandle, RestoreError, SnapshotId, SnapshotView,
+    ApplyError, Committed, NodeBuilder, NodeHandle, RestoreError, SnapshotId, SnapshotView,
     StateMachine,
 };
 use parking_lot::Mutex;
@@ -192,9 +192,7 @@ impl Site {
     fn builder(&mut self, how: &Boot) -> (NodeBuilder, Identity) {
         let recovered = boot(&mut self.log, &self.store, how).expect("it boots");
         let identity = recovered.identity();
-        // Below library level 3 a snapshot keeps its content, so only the record decides whether it is restored.
-        let config = config().max_levels(Levels::new(2, 0));
-        let mut config = config.snapshot_catchup_entries(0).restore_log_bytes(0);
+        let mut config = config().snapshot_catchup_entries(0).restore_log_bytes(0);
         if self.database.disk.lock().is_paused {
             config = config.stop_timeout(Duration::from_millis(500));
         }

@@ -125,7 +125,8 @@ fn a_sole_founder_listens_at_each_start_until_its_log_shows_an_election() {
 fn a_founder_of_several_admits_the_others_at_once() {
     let founder = Disk::default().start(3, HOUR);
     let mut peer = founder.own_peer();
-    peer.hello = Hello { reads_questions: true, ..Default::default() }.encode();
+    peer.hello =
+        Hello { library_level: oarlock_raftnode::levels::LIBRARY, ..Default::default() }.encode();
     assert_eq!(founder.handler.admit(&peer), Ok(()));
 }
 

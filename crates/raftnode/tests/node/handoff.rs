@@ -9,22 +9,19 @@ use std::time::Duration;
 use oarlock_raftnode::apply::{Apply, ApplyQueue, Step};
 use oarlock_raftnode::bootstrap::{Boot, boot};
 use oarlock_raftnode::error::{NodeError, StartError};
-use oarlock_raftnode::membership::{Change, Cluster, Levels};
+use oarlock_raftnode::membership::{Change, Cluster};
 use oarlock_raftnode::status::Role;
 use oarlock_raftnode::storage::{LogStore, MemSnapshots, MemStore};
 use oarlock_raftnode::transport::{Identity, MemNetwork};
 use oarlock_raftnode::{Config, NodeBuilder, NodeEnd, NodeHandle, ReadError, SnapshotView};
 
 use crate::support::read_through::ReadThrough;
-use crate::support::{HOUR, TestCluster, WAIT_TIMEOUT, member, returns, wait_for};
+use crate::support::{HOUR, TestCluster, WAIT_TIMEOUT, config, member, returns, wait_for};
 
 /// The id of a member that is added to the running cluster.
 const JOINER: u64 = 77;
-
-/// The tests count entries, so no entry raises the levels.
-fn config() -> Config {
-    crate::support::config().max_levels(Levels::ZERO)
-}
+/// The entries of a new member that leads: its addition, the first of its term, and the level upgrade.
+const FIRST: u64 = 3;
 
 /// One member, its disk and its handoff.
 struct Lone {
@@ -112,6 +109,17 @@ impl Seen {
     }
 }
 
+/// Elects a new member, and pulls its [`FIRST`] entries.
+fn elect(lone: &mut Lone) -> Seen {
+    lone.node.campaign();
+    let mut seen = Seen::default();
+    wait_for("the first entries", || {
+        seen.take(lone.queue.recv_timeout(Duration::from_millis(5)).expect("it runs"));
+        (lone.node.vitals().applied >= FIRST).then_some(())
+    });
+    seen
+}
+
 struct Lines(Vec<String>);
 
 impl SnapshotView for Lines {
@@ -181,18 +189,13 @@ fn what_was_proposed_is_pulled_answered_and_counted_as_applied_when_it_is_done()
 #[test]
 fn a_change_of_members_is_awaited() {
     let mut lone = start(config(), disk(), 0);
-    lone.node.campaign();
-    let mut seen = Seen::default();
-    wait_for("the first entries", || {
-        seen.take(lone.queue.recv_timeout(Duration::from_millis(5)).expect("it runs"));
-        (lone.node.vitals().applied >= 2).then_some(())
-    });
+    let mut seen = elect(&mut lone);
     assert_eq!(seen.members, 1);
     let change = lone.node.change_members(Change::AddLearner(member(JOINER)));
-    wait_for("it to be committed", || (lone.node.vitals().commit >= 3).then_some(()));
+    wait_for("it to be committed", || (lone.node.vitals().commit > FIRST).then_some(()));
     assert_eq!(lone.node.cluster().members().count(), 1, "nobody has pulled it");
     assert!(!change.is_ready());
-    seen.take_to(&mut lone, 3);
+    seen.take_to(&mut lone, FIRST + 1);
     assert_eq!(change.wait().expect("accepted").members().count(), 2);
     assert_eq!(seen.members, 2);
 }
@@ -200,10 +203,9 @@ fn a_change_of_members_is_awaited() {
 #[test]
 fn a_state_that_is_durable_by_itself_is_given_nothing_twice_and_no_snapshot_ahead_of_its_log() {
     let mut lone = start(config().snapshot_count(5), disk(), 0);
-    lone.node.campaign();
-    let mut seen = Seen::default();
+    let mut seen = elect(&mut lone);
     let pending: Vec<_> = (1..=20).map(|n| lone.node.propose(format!("{n}"))).collect();
-    seen.take_to(&mut lone, 22);
+    seen.take_to(&mut lone, 23);
     drop(pending);
     assert_eq!(seen.lines.len(), 20);
     assert!(lone.queue.snapshot_due(0));
@@ -211,26 +213,26 @@ fn a_state_that_is_durable_by_itself_is_given_nothing_twice_and_no_snapshot_ahea
     lone.queue.snapshot(Box::new(Lines(seen.lines.clone())));
     wait_for("the snapshot", || {
         seen.take(lone.queue.recv_timeout(Duration::from_millis(5)).expect("it runs"));
-        (lone.node.status().snapshot_index == 22).then_some(())
+        (lone.node.status().snapshot_index == 23).then_some(())
     });
     let tail = lone.node.propose("tail");
-    seen.take_to(&mut lone, 23);
-    assert_eq!(tail.wait().expect("applied").index, 23);
+    seen.take_to(&mut lone, 24);
+    assert_eq!(tail.wait().expect("applied").index, 24);
     let disk = stop(lone);
 
-    let mut again = start(config().snapshot_count(1), disk, 23);
+    let mut again = start(config().snapshot_count(1), disk, 24);
     let mut nothing = Seen::default();
     let apply = again.queue.recv().expect("it runs");
     nothing.take(apply); // the members
-    assert!(!again.queue.snapshot_due(0), "the state is at 23, the log is at 22");
-    nothing.take_to(&mut again, 24);
+    assert!(!again.queue.snapshot_due(0), "the state is at 24, the log is at 23");
+    nothing.take_to(&mut again, 25);
     assert_eq!((nothing.lines.len(), nothing.restored), (0, 0));
     let disk = stop(again);
 
     let mut anew = start(config(), disk.clone(), 0);
     let mut all = Seen::default();
-    all.take_to(&mut anew, 24);
-    assert_eq!((all.restored, all.lines), (22, seen.lines));
+    all.take_to(&mut anew, 25);
+    assert_eq!((all.restored, all.lines), (23, seen.lines));
     stop(anew);
 
     let (builder, id) = builder(config(), &disk);
@@ -258,10 +260,9 @@ const LINES: usize = 400;
 /// The disk of a member that stopped with a long log and no snapshot.
 fn disk_with_long_log() -> (MemStore, MemSnapshots) {
     let mut lone = start(config(), disk(), 0);
-    lone.node.campaign();
-    let mut seen = Seen::default();
+    let mut seen = elect(&mut lone);
     let pending: Vec<_> = (0..LINES).map(|_| lone.node.propose(vec![b'x'; 10_000])).collect();
-    seen.take_to(&mut lone, LINES as u64 + 2);
+    seen.take_to(&mut lone, FIRST + LINES as u64);
     assert!(pending.into_iter().all(|pending| pending.wait().is_ok()));
     stop(lone)
 }
@@ -277,7 +278,7 @@ fn no_snapshot_is_taken_below_the_mark_of_a_lost_one() {
         }
     }
     let mut lone = start(config(), disk_with_long_log(), 0);
-    Seen::default().take_to(&mut lone, LINES as u64 + 2);
+    Seen::default().take_to(&mut lone, FIRST + LINES as u64);
     lone.queue.snapshot(Box::new(Lines(Vec::new())));
     wait_for("the snapshot", || (lone.node.status().snapshot_index > 0).then_some(()));
     let disk = stop(lone);
@@ -316,7 +317,7 @@ fn a_long_log_is_handed_over_in_bounded_pieces() {
     let config = config().max_apply_backlog(backlog).max_apply_bytes(batch);
     let mut again = start(config, disk, 0);
     wait_for("everything to be committed", || {
-        (again.node.vitals().commit >= LINES as u64 + 2).then_some(())
+        (again.node.vitals().commit >= FIRST + LINES as u64).then_some(())
     });
     wait_for("as much as may to be handed over", || {
         (again.node.status().apply_backlog > backlog).then_some(())
@@ -329,7 +330,7 @@ fn a_long_log_is_handed_over_in_bounded_pieces() {
     let busy = again.node.propose("busy").wait().expect_err("the state lags");
     assert!(busy.is_definite(), "{busy}");
     let mut all = Seen::default();
-    all.take_to(&mut again, LINES as u64 + 3);
+    all.take_to(&mut again, FIRST + LINES as u64 + 1);
     assert_eq!(all.lines.len(), LINES, "each once, in order, and none of the refused");
     let goes_on = again.node.propose("room again");
     wait_for("an answer", || {
@@ -368,7 +369,7 @@ fn an_election_with_a_long_log_reads_none_of_it_at_once() {
         (again.node.vitals().role == Role::Leader).then_some(())
     });
     assert!(all.lines.len() < LINES / 2, "{} were applied before", all.lines.len());
-    all.take_to(&mut again, LINES as u64 + 3);
+    all.take_to(&mut again, FIRST + LINES as u64 + 1);
     assert_eq!(all.lines.len(), LINES);
     let largest = largest.load(Ordering::Relaxed);
     assert!(largest <= 1 << 20, "{largest} bytes were read at once");
@@ -393,9 +394,7 @@ fn no_snapshot_is_taken_of_a_state_whose_last_apply_was_left() {
 
     for (how, leave) in leave.into_iter().enumerate() {
         let mut lone = start(config(), disk(), 0);
-        lone.node.campaign();
-        let mut seen = Seen::default();
-        seen.take_to(&mut lone, 2); // the bootstrap entry and the first of the term, so the members are known
+        elect(&mut lone);
 
         let _one = lone.node.propose("one");
         wait_for("the command", || {
@@ -482,15 +481,13 @@ fn a_stop_waits_until_the_loop_has_dropped_its_queue() {
 /// A restore with which a loop begins is watched like any other, though the node has handed over nothing yet.
 #[test]
 fn a_first_restore_that_hangs_is_reported() {
-    let mut lone = start(config().snapshot_count(3), disk(), 0);
-    lone.node.campaign();
-    let mut seen = Seen::default();
-    seen.take_to(&mut lone, 2);
+    let mut lone = start(config().snapshot_count(FIRST + 1), disk(), 0);
+    let mut seen = elect(&mut lone);
     let change = lone.node.change_members(Change::AddVoter(member(JOINER))); // it never runs, so no member can lead
-    seen.take_to(&mut lone, 3);
+    seen.take_to(&mut lone, FIRST + 1);
     change.wait().expect("accepted");
     lone.queue.snapshot(Box::new(Lines(Vec::new())));
-    wait_for("the snapshot", || (lone.node.status().snapshot_index == 3).then_some(()));
+    wait_for("the snapshot", || (lone.node.status().snapshot_index == FIRST + 1).then_some(()));
     let disk = stop(lone);
 
     let config = config().election_ticks(10);
@@ -559,12 +556,11 @@ fn no_read_is_answered_from_a_state_that_is_still_to_be_restored() {
 #[test]
 fn no_snapshot_is_taken_of_a_state_that_is_still_to_be_restored() {
     let mut lone = start(config(), disk(), 0);
-    lone.node.campaign();
-    let mut seen = Seen::default();
+    let mut seen = elect(&mut lone);
     let _one = lone.node.propose("one");
-    seen.take_to(&mut lone, 3);
+    seen.take_to(&mut lone, FIRST + 1);
     lone.queue.snapshot(Box::new(Lines(seen.lines.clone())));
-    wait_for("the snapshot", || (lone.node.status().snapshot_index == 3).then_some(()));
+    wait_for("the snapshot", || (lone.node.status().snapshot_index == FIRST + 1).then_some(()));
     let disk = stop(lone);
 
     let mut lone = start(config(), disk, 0);
@@ -572,7 +568,7 @@ fn no_snapshot_is_taken_of_a_state_that_is_still_to_be_restored() {
     lone.queue.snapshot(Box::new(Written(sender)));
     let gone = written.recv_timeout(WAIT_TIMEOUT);
     assert_eq!(gone, Err(RecvTimeoutError::Disconnected), "an empty state was written");
-    Seen::default().take_to(&mut lone, 3); // a stop would end the restore with an error (O46)
+    Seen::default().take_to(&mut lone, FIRST + 1); // a stop would end the restore with an error (O46)
     let disk = stop(lone);
 
     let mut anew = start(config(), disk, 0);

@@ -135,13 +135,16 @@ impl Member {
     }
 }
 
+/// What an old program reads.
+const OLD: Levels = Levels::new(FLOOR, 0);
+
 /// Bootstraps a cluster, each member with a machine that reads up to its level.
 fn bootstrap(cluster: &Cluster, reads: &[u32], network: &MemNetwork) -> Vec<Member> {
     let ids = cluster.members().map(|member| member.id);
     let start = |(id, reads): (u64, &u32)| {
         let mut member = Member::new();
         let how = Boot::New { id, cluster: cluster.clone() };
-        let cap = if *reads == 0 { Levels::ZERO } else { Levels::ALL }; // as an old program
+        let cap = if *reads == 0 { OLD } else { Levels::ALL }; // as an old program
         member.start(*reads, config().max_levels(cap), &how, network).expect("it starts");
         member
     };
@@ -163,14 +166,14 @@ fn levels_are_upgraded_when_the_last_member_reads_them() {
     members[0].node().propose("before").wait().expect("applied");
     let id = members[2].node().id();
     let named = |held: &[oarlock_raftnode::error::HeldBack]| {
-        held.iter().any(|held| held.id == id && held.reads == Some(Levels::ZERO))
+        held.iter().any(|held| held.id == id && held.reads == Some(OLD))
     };
     wait_for("the old member to be named", || {
         named(&members[0].node().level_status().held_back_by).then_some(())
     });
     let refused = members[0].node().wait_machine_level(1, WAIT_TIMEOUT).expect_err("one is old");
     assert!(named(&refused.held_back_by), "{refused}");
-    assert_eq!(members[0].node().status().levels.now, Levels::ZERO);
+    wait_for_levels(&members, OLD);
 
     members[2].stop();
     members[2].start(3, config(), &Boot::Restart, &network).expect("it starts");
@@ -264,7 +267,7 @@ fn founders_begin_at_their_level_and_refuse_others() {
     }
     members[0].node().propose("x").wait().expect("two of three agree");
     let calls = members[0].calls();
-    assert_eq!(calls, ["level 0", "level 1", "x"], "from the bootstrap entries on");
+    assert_eq!(calls[..2], ["level 0", "level 1"], "from the bootstrap entries on");
     let refused = wait_for("the third to be refused", || {
         // The third member may query the others, and end, before any of them dials it.
         let end = members[2].node().end().map(|end| end.to_string());

@@ -62,7 +62,7 @@ fn the_flag_names_the_members_that_hold_its_level_back() {
                 .map(str::to_owned)
         };
         let warning = eventually("the warning", BOUND, warning)?;
-        assert!(warning.contains("reads up to 4.3"), "{warning}");
+        assert!(warning.contains("reads up to 7.3"), "{warning}");
         Ok(())
     });
 }

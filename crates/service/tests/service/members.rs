@@ -1,6 +1,7 @@
 //! Bootstrapping, joining and leaving, and the mistakes that would give two clusters or a member that votes twice.
 
 use std::net::TcpListener;
+use std::time::Duration;
 
 use oarlock_service::raftnode::bootstrap::is_initialised;
 use oarlock_service::raftnode::storage::WalOptions;
@@ -225,10 +226,10 @@ fn two_of_three_founders_take_commands_of_a_later_version_and_invite() {
     let nodes: Vec<Node<New>> =
         (0..2).map(|at| started(sites.at(at).found(&sites.urls[..3]))).collect();
     nodes[0].propose(NewCommand::Reset).wait().expect("two of three are a whole cluster");
-    assert_eq!(nodes[0].handle().levels().library, 4, "the third may run an earlier release");
+    assert_eq!(nodes[0].handle().levels().library, 7, "the third may run an earlier release");
     let _joined = sites.grow(&nodes[0], 3);
     nodes[0].remove(&sites.urls[2]).wait().expect("it is down");
-    wait_for("a history id", || nodes[0].handle().cluster().history());
+    wait_for("the secret", || (nodes[0].handle().levels().library == 8).then_some(()));
 }
 
 /// One decision admits a start (M13).
@@ -273,4 +274,20 @@ fn a_join_neither_warns_of_another_cluster_nor_advises_the_tools_of_the_server()
     assert_eq!(total(&second), 0);
     let cluster = format!("member of cluster {:x}", first.handle().cluster().id());
     assert_eq!(reports::take(&[&cluster]), [""; 0]);
+}
+
+#[test]
+fn an_open_cluster_adds_nobody_at_a_url_where_no_process_waits() {
+    let sites = Sites::new(3);
+    let first = started(sites.at::<Tally>(0).open_joins().found(&sites.urls[..1]));
+
+    let elsewhere = sites.urls[2].trim_start_matches("http://");
+    let hidden = crate::support::impatient(sites.at::<Tally>(1)).listen(elsewhere);
+    let hidden = hidden.raftnode(|node| node.join_timeout(Duration::from_secs(2)));
+    let refused = format!("{:?}", hidden.join(&sites.urls[..1]).wait().err());
+    assert!(
+        refused.contains(&format!("no process waits to join at {}", sites.urls[1])),
+        "M27: {refused}"
+    );
+    assert_eq!(first.handle().cluster().members().len(), 1, "M27");
 }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use oarlock_service::raftnode::Levels;
 use oarlock_service::{Error, Node, Service};
 use serde::{Deserialize, Serialize};
 
-use crate::support::{BOUND, Sites, fails, impatient, started};
+use crate::support::{BOUND, Sites, fails, impatient, started, wait_for};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Old {
@@ -124,4 +125,23 @@ fn a_held_version_keeps_the_way_back_open_also_through_a_snapshot() {
     new.propose(NewCommand::Add { step: 1, twice: false }).wait().expect("an old command");
     drop(new);
     assert_eq!(sites.found::<Old>(1)[0].read(|old| old.sum).wait().ok(), Some(5));
+}
+
+#[test]
+fn max_version_holds_the_library_level_of_a_member_that_has_run_but_not_of_a_new_one() {
+    let sites = Sites::new(2);
+    let earlier_release = sites.at::<Old>(0).config(|it| it.max_levels(Levels::new(7, 0)));
+    let first = started(earlier_release.found(&sites.urls[..1]));
+    first.handle().publish(&sites.urls[0], Vec::new()).wait().expect("it has run");
+    drop(first);
+
+    let held = started(sites.at::<New>(0).max_version(0).found(&sites.urls[..1]));
+    assert_eq!(held.handle().level_status().reads, Levels::new(7, 0), "L1");
+    drop(held);
+
+    let first = started(sites.at::<Old>(0).found(&sites.urls[..1]));
+    wait_for("the secret", || (first.handle().levels().library == 8).then_some(()));
+    first.invite(&sites.urls[1]).wait().expect("it is invited");
+    let joiner = started(sites.at::<New>(1).max_version(0).join(&sites.urls[..1]));
+    assert_eq!(joiner.handle().level_status().reads, Levels::new(8, 0), "L1");
 }

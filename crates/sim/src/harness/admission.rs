@@ -10,6 +10,7 @@ use oarlock_core::driver::peer_discovery::PeerDiscovery;
 use oarlock_membership::Levels;
 use oarlock_transport::{Identity, PeerInfo, Refusal};
 use oarlock_wire::levels::{FLOOR, LevelGate};
+use oarlock_wire::{Hello, Secret};
 
 pub struct Admission {
     pub identity: Identity,
@@ -19,8 +20,8 @@ pub struct Admission {
     /// What peers have acknowledged, and in which term, as of the last tick: the driver publishes it once a tick.
     matched: BTreeMap<u64, u64>,
     matched_term: u64,
-    /// Which start of each peer was admitted last.
-    admitted: BTreeMap<u64, u64>,
+    /// The start of each peer that was admitted last, and the secret that it has shown.
+    admitted: BTreeMap<u64, (u64, Option<Secret>)>,
     pub search: PeerDiscovery,
     /// Peers that only other members knew.
     pub discovered: BTreeSet<u64>,
@@ -69,6 +70,7 @@ impl Admission {
             matched: &self.matched,
             matched_term: self.matched_term,
             directory_ids: &core.known_directory_ids(),
+            secret: core.secret().shown(self.admitted.get(&peer).and_then(|(_, echo)| *echo)),
         };
 
         let mut info = PeerInfo::new(id, cluster);
@@ -89,6 +91,9 @@ impl Admission {
             is_removed: core.gone().contains(&peer.id),
             history: core.history(),
             floor: Levels::new(FLOOR, 0),
+            levels: gate.level_upgrades().in_log(),
+            secret: core.secret(),
+            admitted_start: self.admitted.get(&peer.id).map_or(0, |(start, _)| *start),
             directory_id: core.known_directory_ids().get(&peer.id).copied(),
             acknowledged: self.matched.get(&peer.id).map(|index| Acknowledged {
                 term: self.matched_term,
@@ -96,14 +101,19 @@ impl Admission {
                 commit: core.vitals().commit,
             }),
         };
-        let hello = handshake::check_hello(&peer.hello, known, |hello| {
-            self.admitted.get(&peer.id) == Some(&hello.start_nonce)
-        })?;
+        let checked = handshake::check_hello(peer, known);
+        if checked == Err(Refusal::NoSecret)
+            && handshake::heeds_outsiders(self.identity.id, core.cluster(), &core.vitals())
+            && let Ok(hello) = Hello::decode(peer.hello.clone())
+        {
+            core.handle_hello(peer.id, &hello);
+        }
+        let hello = checked?;
 
         let is_member = core.cluster().member(peer.id).is_some();
         handshake::check_levels(peer, hello.levels(), is_member, gate)?;
         core.handle_hello(peer.id, &hello);
-        self.admitted.insert(peer.id, hello.start_nonce);
+        self.admitted.insert(peer.id, (hello.start_nonce, hello.secret));
         Ok(())
     }
 }

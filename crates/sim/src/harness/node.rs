@@ -339,6 +339,7 @@ impl<P: Process> Node<P> {
         Cluster::clone(self.core.cluster())
             .with_directory_ids(self.core.known_directory_ids())
             .with_history(self.core.history().settled())
+            .with_secret_digest(self.core.secret().digest())
             .with_rescue_proof(self.rescue_proof.clone())
     }
 

@@ -127,6 +127,12 @@ impl TlsOptions {
         self
     }
 
+    /// Whether the other side needs a certificate from a [trusted CA](Self::trusted_ca).
+    #[must_use]
+    pub const fn verifies_peers(&self) -> bool {
+        matches!(self.trust, Trust::Authorities(_))
+    }
+
     /// Refuses the certificates in these revocation lists, and those below them, also if they are in the trusted file.
     /// A list counts for the CA that it names or that has signed it, and continues to count after it has expired. Needs
     /// [`trusted_ca`](Self::trusted_ca).

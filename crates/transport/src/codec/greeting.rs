@@ -211,7 +211,7 @@ impl Greeting {
     pub(crate) fn into_info(self) -> PeerInfo {
         let max_frame = self.limits().body;
         let Self { from, cluster, incarnation, urls, hello, .. } = self;
-        PeerInfo { id: from, cluster, incarnation, urls, hello, max_frame }
+        PeerInfo { id: from, cluster, incarnation, urls, hello, max_frame, is_anonymous: false }
     }
 }
 
@@ -255,6 +255,7 @@ impl Refusal {
             Self::Stopping => (9, 0, 0, ""),
             Self::NoAnswer => (10, 0, 0, ""),
             Self::WrongCertificate { reason } => (11, 0, 0, reason.as_str()),
+            Self::NoSecret => (12, 0, 0, ""),
         };
         let reason = shorten(reason).to_owned();
         RefusalRecord { code, a, b, reason }.encode_to_vec().into()
@@ -283,16 +284,15 @@ impl Refusal {
             9 => Self::Stopping,
             10 => Self::NoAnswer,
             11 => Self::WrongCertificate { reason },
+            12 => Self::NoSecret,
             _ => Self::Rejected { reason: format!("refused, with code {code} {reason}") },
         }
     }
 }
 
-/// Cuts a reason to [`MAX_REASON`] bytes, between characters. The oldest supported compiler lacks
-/// `floor_char_boundary`.
+/// Cuts a reason to [`MAX_REASON`] bytes, between characters.
 fn shorten(text: &str) -> &str {
-    let end = (0..=MAX_REASON).rev().find(|at| text.is_char_boundary(*at));
-    &text[..end.unwrap_or(0)]
+    &text[..text.floor_char_boundary(MAX_REASON)]
 }
 
 #[cfg(test)]

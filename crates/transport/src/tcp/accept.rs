@@ -220,7 +220,8 @@ fn greet(
 
     let from = theirs.from;
     let refused = |refusal| HelloError::Refused(from, refusal);
-    let info = theirs.clone().into_info();
+    let is_verified = stream.secure().is_some() && secure::verifies_peers(&shared.options);
+    let info = PeerInfo { is_anonymous: !is_verified, ..theirs.clone().into_info() };
     if (theirs.cluster, theirs.to) != (shared.identity.cluster, shared.identity.id) {
         handler.misdirected(&info, theirs.to);
     }
@@ -390,7 +391,7 @@ fn refuse_hello(shared: &TransportState, stream: &Wire, from: SocketAddr, error:
         }
         HelloError::Refused(id, refusal) => {
             shared.record_refusal(id, &refusal);
-            if matches!(refusal, Refusal::Rejected { .. })
+            if matches!(refusal, Refusal::Rejected { .. } | Refusal::NoSecret)
                 && let Some(peer) = shared.peer(id)
             {
                 peer.lane(Lane::Message).dial_back();

@@ -253,8 +253,8 @@ impl Mailbox {
         Some(if state.end.is_some() { 0 } else { state.queue.clear() })
     }
 
-    /// The owner has rejected the peer, which may need the owner's hello to draw the consequence (M1). So dial now, but
-    /// only once, since two members may reject each other.
+    /// The owner has rejected the peer, which may need the owner's hello to draw the consequence (M1), or to learn
+    /// the secret (M27). So dial now, but only once, since two members may reject each other.
     pub(super) fn dial_back(&self) {
         let mut state = self.state.lock();
         if state.has_dialled_back {

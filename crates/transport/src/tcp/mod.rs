@@ -154,6 +154,8 @@ oarlock_tls::debug_as_message!(TcpError);
 pub struct TcpTransport {
     shared: Arc<TransportState>,
     addresses: Vec<SocketAddr>,
+    /// Whether a listener takes connections for which no CA vouches.
+    accepts_anonymous: bool,
     /// The listeners, until the transport is started.
     listeners: Mutex<Vec<(TcpListener, Accepts)>>,
     /// The listeners that the stop shuts down in every process. `None` if others may have lent them.
@@ -252,7 +254,9 @@ impl TcpTransport {
             prepared.push((listener, accepts));
         }
 
+        let is_verified = |accepts| accepts == Accepts::Tls && secure::verifies_peers(&options);
         Ok(Self {
+            accepts_anonymous: prepared.iter().any(|(_, accepts)| !is_verified(*accepts)),
             shared: Arc::new(TransportState::new(identity, options)),
             addresses,
             listeners: Mutex::new(prepared),
@@ -448,6 +452,10 @@ fn run_lanes(shared: &Arc<TransportState>, peer: &Arc<Peer>) -> io::Result<()> {
 }
 
 impl Transport for TcpTransport {
+    fn accepts_anonymous(&self) -> bool {
+        self.accepts_anonymous
+    }
+
     fn max_frame(&self) -> usize {
         self.shared.options.limits().body
     }

@@ -30,6 +30,8 @@ pub(super) struct Peer {
     pub(super) reverse_dials: ReverseDialLimiter,
     /// Since when another member of the cluster answers at the peer's URLs.
     pub(super) displaced_since: Mutex<Option<Instant>>,
+    /// Since when the peer refuses this member for lack of the cluster's secret.
+    pub(super) locked_out_since: Mutex<Option<Instant>>,
     /// Whether a thread tries the peer's new URLs. Locked before `urls`.
     pub(super) is_probed: Mutex<bool>,
     removed: AtomicBool,
@@ -49,6 +51,7 @@ impl Peer {
             reverse_snapshot: ReverseSnapshotSlot::default(),
             reverse_dials: ReverseDialLimiter::default(),
             displaced_since: Mutex::default(),
+            locked_out_since: Mutex::default(),
             is_probed: Mutex::new(false),
             removed: AtomicBool::new(false),
             listed: AtomicBool::new(false),
@@ -141,6 +144,11 @@ impl Peer {
     /// Records that another member has answered in this peer's place. Returns for how long that has been so.
     pub(super) fn note_displaced(&self) -> Duration {
         self.displaced_since.lock().get_or_insert_with(Instant::now).elapsed()
+    }
+
+    /// Records that the peer has demanded the cluster's secret in vain. Returns for how long that has been so.
+    pub(super) fn note_locked_out(&self) -> Duration {
+        self.locked_out_since.lock().get_or_insert_with(Instant::now).elapsed()
     }
 }
 

@@ -49,6 +49,16 @@ pub(super) const fn has_certificates(options: &TcpOptions) -> bool {
     }
 }
 
+/// Whether a CA has vouched for each process that completes a handshake for TLS with this one.
+pub(super) fn verifies_peers(options: &TcpOptions) -> bool {
+    #[cfg(feature = "tls")]
+    if let Some(tls) = &options.tls {
+        return tls.options().verifies_peers();
+    }
+    let _ = options;
+    false
+}
+
 /// Checks the options before anything is served.
 pub(super) fn check(
     options: &TcpOptions,

@@ -31,6 +31,10 @@ use crate::{Envelope, Handler, Identity, Lane, Refusal};
 /// is applied, also when a log is replayed.
 const REPLACEMENT_TIME: Duration = Duration::from_secs(10);
 
+/// How long a peer may demand the cluster's secret without a warning. It does so from every new member, until it has
+/// applied the addition and dialled that member.
+const JOINING_TIME: Duration = Duration::from_secs(10);
+
 /// The advice in the log when no process, or another one than the peer, answers.
 const CHECK_PEER: &str = "; check that it is running, and reachable at its peer URLs";
 
@@ -160,6 +164,7 @@ impl TransportState {
         let error = match self.handshake(handler, peer, &url, purpose) {
             Ok(established) => {
                 *peer.displaced_since.lock() = None;
+                *peer.locked_out_since.lock() = None;
                 return Ok((url, established));
             }
             Err(error) => error,
@@ -221,7 +226,8 @@ impl TransportState {
     /// Warns of a failed attempt, unless it is a normal part of a start, a join or a repair. Those have labels of their
     /// own, so that they do not hide a warning that follows.
     fn log_dial_error(&self, peer: &Peer, url: &PeerUrl, purpose: Purpose, error: &DialError) {
-        use log::Level::{Info, Warn};
+        use log::Level::{Debug, Info, Warn};
+        let own_urls;
         let (level, label, advice) = match error {
             DialError::Refused(Refusal::Busy) => (Info, error.label(), ""), // the peer starts, or warns itself
             DialError::Refused(refusal) if refusal.is_before_joining() => (Info, "joining", ""),
@@ -229,6 +235,13 @@ impl TransportState {
                 if peer.note_displaced() < REPLACEMENT_TIME =>
             {
                 (Info, "replaced", ", which may have replaced it")
+            }
+            DialError::Refused(Refusal::NoSecret) if peer.note_locked_out() < JOINING_TIME => {
+                (Debug, "learning", "")
+            }
+            DialError::Refused(Refusal::NoSecret) => {
+                own_urls = format!("; this member's peer URL is {}", self.identity.urls.join(", "));
+                (Warn, error.label(), &*own_urls)
             }
             _ if error.is_missing() => (Warn, error.label(), CHECK_PEER),
             _ => (Warn, error.label(), ""),
@@ -352,8 +365,13 @@ impl TransportState {
             let is_starting = *refusal == Refusal::Busy && id != 0 && self.peer(id).is_none();
             // The dialler may look for this member's predecessor, and warns itself if that lasts.
             let is_misdirected = matches!(refusal, Refusal::WrongMember { .. });
-            let level =
-                if is_starting || is_misdirected { log::Level::Info } else { log::Level::Warn };
+            // Every new member is refused once.
+            let may_be_joining = *refusal == Refusal::NoSecret;
+            let level = if is_starting || is_misdirected || may_be_joining {
+                log::Level::Info
+            } else {
+                log::Level::Warn
+            };
             log::log!(level, "refused a connection from {}: {refusal}", self.name(id));
         }
     }

@@ -42,7 +42,7 @@ fn a_dialler_of_preview_1_is_refused_and_admitted_after_its_upgrade() {
     let (kind, head) = Raw::greet(address, &upgraded).next_answer();
     assert_eq!(kind, WELCOME);
     let welcome = Greeting::decode(&head[..]).expect("a greeting");
-    assert!(welcome.opens_reverse && welcome.resumes_snapshots, "{welcome:?}");
+    assert!(welcome.resumes_snapshots, "{welcome:?}");
 }
 
 #[test]

@@ -20,8 +20,8 @@ use crate::common::port::ReservedPort;
 use crate::common::proxy::{Proxy, Way};
 use crate::common::raw::Raw;
 use crate::common::{
-    BOUND, CLUSTER, HOUR, Recorder, assert_threads_end, envelope, outcome, stopped, wait_until,
-    without_timeouts,
+    BOUND, CLUSTER, Event, HOUR, Recorder, assert_threads_end, envelope, outcome, stopped,
+    wait_until, without_timeouts,
 };
 
 /// A CA, and the certificates that it has issued.
@@ -230,6 +230,34 @@ fn without_a_good_certificate_there_is_no_connection() {
         assert!(two.active_since(1).is_none());
     }
     assert!(one.stats().peers.is_empty());
+}
+
+#[test]
+fn only_a_dialler_for_which_no_ca_vouches_is_anonymous() {
+    let Some(()) = require_addresses([host(2)]) else { return };
+    let ca = TestCa::new();
+    let unchecked = |id| {
+        let issued = ca.issue(host(id), &Request::new([host(id)]));
+        options().tls(load(issued.trust_anybody()))
+    };
+
+    for (scheme, options, is_anonymous) in [
+        ("http", [options(), options()], true),
+        ("https", [unchecked(1), unchecked(2)], true),
+        ("https", [ca.options(host(1)), ca.options(host(2))], false),
+    ] {
+        let [first, second] = options;
+        let ((one, dialler), (two, acceptor)) = (member(1, first), member(2, second));
+        one.add_peer(2, &[format!("{scheme}://{}", two.local_addrs()[0])]).expect("a good url");
+        deliver_on_both_lanes(&one, 2, &acceptor, "there");
+
+        let has_anonymous = |side: &Recorder| {
+            side.events().iter().any(|it| matches!(it, Event::Admitted(peer) if peer.is_anonymous))
+        };
+        assert_eq!(has_anonymous(&acceptor), is_anonymous, "M27: {scheme}");
+        assert_eq!(two.accepts_anonymous(), is_anonymous, "{scheme}");
+        assert!(!has_anonymous(&dialler), "M27: a welcome comes from a URL of the owner's choice");
+    }
 }
 
 /// Members move to TLS one by one: for a while, some know each other by `http`, others by `https`.

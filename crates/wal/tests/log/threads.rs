@@ -295,12 +295,17 @@ fn the_maintainer_prepares_segments_after_each_roll() {
 fn a_maintainer_goes_on_when_a_segment_could_not_be_prepared() {
     let disk = SimDisk::new();
     let log = options(&disk).maintainer(true).create(DIR, b"").expect("creates");
+    wait_until("two segments ahead", || log.stats().segments == 3);
+
     disk.fail_from(Op::Create, 1, Fault::Io);
     let tries = disk.count(Op::Create) + 2;
+    for index in [1, 11] {
+        append(&log, &Batch::of(&full_segment(index, 1)));
+    }
     wait_until("a second try", || disk.count(Op::Create) > tries);
+
     disk.heal();
-    wait_until("two segments ahead", || log.stats().segments == 3);
-    append(&log, &Batch::of(&small_entries(1..=1, 1)));
+    wait_until("two segments ahead", || log.stats().segments >= log.stats().rolls + 3);
 }
 
 #[test]

@@ -36,7 +36,7 @@ struct PeerLevels {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the log is at level {needed}, the member reads up to {reads}: upgrade it, or raise the level that it is \
-     capped at (Config::max_levels, in a program of your own)"
+     capped at (Config::max_levels in a program of your own, or a service's max_version)"
 )]
 #[non_exhaustive]
 pub struct NotReadable {

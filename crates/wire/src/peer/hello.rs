@@ -5,7 +5,7 @@ use oarlock_membership::{History, Levels};
 use prost::Message;
 
 use super::WireError;
-use crate::LogSummary;
+use crate::{LogSummary, Secret};
 
 /// The data that two nodes exchange in every handshake, opaque to the transport. At most 4 KiB. Fields may be added,
 /// because unknown ones are skipped. Field 7 is reserved.
@@ -67,6 +67,10 @@ pub struct Hello {
     /// The id of the receiver's data directory in the sender's log; 0 if that has none.
     #[prost(fixed64, tag = "24")]
     pub receiver_directory_id: u64,
+    /// The cluster's secret, as far as the sender knows it.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "25")]
+    pub secret: Option<Secret>,
 }
 
 impl Hello {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use oarlock_logstore::SnapshotMark;
 use oarlock_membership::{Levels, ProposalId};
 use oarlock_wire::{
-    AttributeUpdate, ComparisonStep, LogSummary, Payload, SnapshotHead, SnapshotHeadError, Verdict,
-    Window, is_command, split_command,
+    AttributeUpdate, ComparisonStep, LogSummary, Payload, Secret, SnapshotHead, SnapshotHeadError,
+    Verdict, Window, is_command, split_command,
 };
 use raft::eraftpb::{Entry, EntryType};
 
@@ -26,6 +26,8 @@ pub struct Applier {
     summary: Option<Box<LogSummary>>,
     /// Whether the receivers of snapshots learn from the summary which of their entries are committed (H13).
     proves_commits: bool,
+    /// The first secret in the entries that were taken, or in the snapshot before them.
+    secret: Option<Secret>,
     members: MembersApplied,
     /// The highest levels that this member reads.
     readable: Levels,
@@ -106,6 +108,7 @@ impl Applier {
             summary: (proves_commits || core.log_summary().is_some())
                 .then(|| Box::new(summary.cloned().unwrap_or_default())),
             proves_commits,
+            secret: recovered.head.as_ref().and_then(SnapshotHead::secret),
             members: core.members_applied(false),
             readable,
         }
@@ -168,6 +171,7 @@ impl Applier {
 
         let index = entry.index;
         let term = entry.term;
+        self.secret = self.secret.or_else(|| Secret::in_entry(&entry));
         let action = if entry.get_entry_type() == EntryType::EntryNormal {
             let payload = Payload::from_entry(entry)
                 .map_err(|error| NodeError::BadEntry { index, reason: error.to_string() })?;
@@ -297,6 +301,7 @@ impl Applier {
     pub fn restored(&mut self, mark: &SnapshotMark, head: &SnapshotHead) {
         self.applied = (mark.index, mark.term);
         self.window = head.window.clone();
+        self.secret = head.secret();
         if let Some(summary) = &mut self.summary {
             **summary = head.summary().cloned().unwrap_or_default();
         }
@@ -334,5 +339,6 @@ impl Applier {
             self.members.directory_ids.clone(),
         )
         .with_summary(summary)
+        .with_secret(self.secret)
     }
 }

@@ -217,3 +217,13 @@ impl SnapshotSchedule {
         self.requested.range(self.written.index + 1..).next().is_some_and(|index| *index <= applied)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replay_below_level_3_copies_own_data() {
+        assert!(!has_bare_heads(true, &Cluster::new(1)), "(O36)");
+    }
+}

@@ -9,6 +9,7 @@ mod place;
 mod replay;
 mod rescue_snapshot;
 mod restores;
+mod secret;
 mod standalone;
 mod verdicts;
 

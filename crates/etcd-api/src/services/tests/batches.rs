@@ -8,12 +8,9 @@ use h2::{
     client::{Builder, ResponseFuture, SendRequest},
 };
 use oarlock_grpc::MESSAGE_HEADER;
-use oarlock_kv::{
-    Level,
-    pb::{
-        RangeResponse, TxnResponse, command::Op as Command, range_request::SortOrder, request_op,
-        response_op::Response,
-    },
+use oarlock_kv::pb::{
+    RangeResponse, TxnResponse, command::Op as Command, range_request::SortOrder, request_op,
+    response_op::Response,
 };
 use prost::Message;
 use tokio::{
@@ -21,7 +18,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{leases::at_level_1, *};
+use super::{leases::without_quota, *};
 use crate::services::{Method, range_body::MAX_BUFFERED_BYTES};
 use crate::wait::{BOUND, wait_until};
 
@@ -145,7 +142,7 @@ fn read_only(reads: Vec<RangeRequest>) -> TxnRequest {
 
 #[tokio::test]
 async fn read_only_transactions_of_any_size_share_the_round_of_ranges() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     let page = RangeRequest { limit: 150, ..write_long_list(&served, 1) };
     let connection = Connection::open(&served).await;
     let round = served.fake.0.reading.lock().await;
@@ -260,7 +257,6 @@ async fn unread_ranges_hold_the_memory_of_their_connection() {
 #[tokio::test]
 async fn unread_transactions_hold_the_memory_of_their_connection() {
     let served = Served::start(ROOMY).await;
-    served.fake.kv().raise(Level::History);
     check_unread_answers(&served, Method::Txn, &read_only(vec![get("k")])).await;
 }
 
@@ -306,7 +302,7 @@ pub(super) async fn read_on(answer: axum::http::Response<h2::RecvStream>) -> (Ve
 
 #[tokio::test]
 async fn a_long_list_is_read_from_the_store_as_its_client_reads() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     let list = write_long_list(&served, 1);
     let connection = Connection::with_window(&served, 64 << 10).await;
     let begin = async |request: &RangeRequest| {
@@ -338,7 +334,7 @@ async fn a_long_list_is_read_from_the_store_as_its_client_reads() {
 #[tokio::test]
 async fn an_unread_transaction_shares_long_values_with_the_store_and_outlasts_it() {
     for (len, is_shared) in [((8 << 10) - 1, false), (8 << 10, true)] {
-        let served = at_level_1().await;
+        let served = without_quota().await;
         for number in 0..200 {
             let put = Command::Put(put(&format!("k{number:03}"), vec![number; len]));
             served.fake.kv().apply(&put, Answer::Unwanted).expect("a put");
@@ -429,7 +425,7 @@ async fn thousands_of_small_calls_at_once_do_not_end_the_connection() {
 
 #[tokio::test]
 async fn a_request_that_is_cancelled_before_its_body_is_not_carried_out() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     let connection = Connection::open(&served).await;
     let mut calls = [(); 40].map(|()| connection.begin("/v3/lease/grant", "application/json"));
     connection.settle().await;

@@ -1,7 +1,7 @@
 //! The alarm `CORRUPT`, raised when a comparison of the members' states finds a difference.
 
 use oarlock_kv::{
-    Level, command,
+    command,
     pb::{AlarmChange, AlarmMember, command::Op},
 };
 use oarlock_raftnode::status::Difference;
@@ -31,7 +31,6 @@ impl Found {
 #[tokio::test]
 async fn a_member_whose_state_differs_raises_the_alarm_once() {
     let (fake, found) = (Fake::new(), Found::default());
-    fake.kv().raise(Level::History);
     let asked = found.clone();
     let ask = move || {
         let mut found = asked.0.lock();

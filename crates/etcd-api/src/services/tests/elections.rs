@@ -7,7 +7,7 @@ use oarlock_etcd_proto::v3electionpb::{
 use tokio::time::timeout;
 use tonic::Streaming;
 
-use super::{leases::at_level_1, *};
+use super::{leases::without_quota, *};
 use crate::wait::BOUND;
 
 impl Served {
@@ -44,7 +44,7 @@ async fn value(observed: &mut Streaming<LeaderResponse>) -> Bytes {
 
 #[tokio::test]
 async fn one_leads_until_it_resigns_or_its_lease_ends() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     for (lease, ttl) in [(1, 60), (2, 2), (3, 60)] {
         served.grant(lease, ttl).await.expect("a new lease");
     }
@@ -85,7 +85,7 @@ async fn one_leads_until_it_resigns_or_its_lease_ends() {
 /// Leaders change faster than the observing client reads.
 #[tokio::test]
 async fn an_observer_sees_every_leader_and_every_value() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     let values: Vec<String> = (0..30).map(|number| format!("value {number}")).collect();
     let mut observed = served.elections().observe(named()).await.expect("served").into_inner();
     for pair in values.chunks(2) {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use oarlock_kv::{Answer, Reply, Shared, Store};
+use oarlock_kv::{Answer, Level, Reply, Shared, Store};
 use oarlock_membership::{Change, ChangeError, Cluster, Member};
 use parking_lot::Mutex;
 
@@ -63,7 +63,9 @@ thread_local! {
 impl Fake {
     pub(super) fn new() -> Self {
         let leases = LeaseDeadlines::with_clock(|| LEASE_CLOCK.get());
-        Self::with(Arc::new(KvMachine::with_leases(leases)))
+        let fake = Self::with(Arc::new(KvMachine::with_leases(leases)));
+        fake.kv().raise(Level::History);
+        fake
     }
 
     /// A member with the state machine `machine`.

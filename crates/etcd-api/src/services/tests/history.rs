@@ -12,19 +12,13 @@ const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted"
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 pub(super) const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
-async fn at_level_1() -> Served {
-    let served = Served::start(LIMITS).await;
-    served.fake.kv().raise(Level::History);
-    served
-}
-
 fn compact(revision: i64) -> CompactionRequest {
     CompactionRequest { revision, physical: true }
 }
 
 #[tokio::test]
 async fn earlier_revisions_are_read_until_they_are_compacted() {
-    let served = at_level_1().await;
+    let served = Served::start(LIMITS).await;
     let mut kv = served.kv();
     for value in ["first", "second", "third"] {
         kv.put(put("k", value)).await.expect("served"); // revisions 2 to 4
@@ -45,7 +39,7 @@ async fn earlier_revisions_are_read_until_they_are_compacted() {
 
 #[tokio::test]
 async fn hashes_tell_states_apart_and_defragmentation_has_nothing_to_do() {
-    let [one, other] = [at_level_1().await, at_level_1().await];
+    let [one, other] = [Served::start(LIMITS).await, Served::start(LIMITS).await];
     let (mut hashes, mut pasts) = (Vec::new(), Vec::new());
     for (served, last) in [(&one, "same"), (&other, "different")] {
         served.kv().put(put("k", "v")).await.expect("served");
@@ -83,7 +77,7 @@ async fn hashes_tell_states_apart_and_defragmentation_has_nothing_to_do() {
 /// History fills the quota. Then nothing may be added until somebody makes room and clears the alarm.
 #[tokio::test]
 async fn a_full_quota_raises_an_alarm_that_stays_until_it_is_cleared() {
-    let served = at_level_1().await;
+    let served = Served::start(LIMITS).await;
     let (mut kv, mut maintenance) = (served.kv(), served.maintenance());
     let mut puts = 0;
     let refused = loop {
@@ -123,7 +117,6 @@ async fn a_full_quota_raises_an_alarm_that_stays_until_it_is_cleared() {
 async fn what_was_compacted_does_not_count_towards_the_quota() {
     let limits = RequestLimits { max_request_bytes: 1 << 20, max_txn_ops: 100, ..LIMITS };
     let served = Served::start(RequestLimits { quota_bytes: Some(70_000), ..limits }).await;
-    served.fake.kv().raise(Level::History);
     let mut kv = served.kv();
     let puts = (0..100).map(|number| put(&format!("k{number}"), [7; 500]));
     let success = puts.map(|put| RequestOp { request: Some(Op::RequestPut(put)) }).collect();
@@ -174,12 +167,15 @@ async fn a_long_list_lets_other_requests_pass() {
 }
 
 #[tokio::test]
-async fn compaction_needs_level_1() {
-    let served = Served::start(LIMITS).await;
+async fn nothing_is_served_until_the_leader_has_raised_the_machine_level_to_1() {
+    let old = Fake::with(Arc::default());
+    let served = Served::of(old, LIMITS, BrowserAccess::default(), |grpc, _| grpc).await;
+    let answer = served.kv().put(put("k", "v")).await;
+    assert_status(answer, Code::Unavailable, "etcdserver: request timed out");
+    assert_eq!(served.fake.0.proposals.load(Ordering::Relaxed), 0);
+
+    served.fake.kv().raise(Level::History);
     served.kv().put(put("k", "v")).await.expect("served");
-    let answer = served.kv().compact(compact(2)).await;
-    assert_status(answer, Code::Unavailable, &Refusal::LevelTooLow.to_string());
-    assert_eq!(served.fake.0.proposals.load(Ordering::Relaxed), 1, "nothing was proposed");
 }
 
 #[test]

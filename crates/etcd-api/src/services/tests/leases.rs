@@ -5,24 +5,15 @@ use oarlock_etcd_proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     lease_client::LeaseClient,
 };
-use oarlock_kv::{
-    Level,
-    pb::{Grant, command},
-};
+use oarlock_kv::pb::{Grant, command};
 use tokio::{sync::mpsc, time::timeout};
 use tonic::{Streaming, codegen::tokio_stream::wrappers::ReceiverStream};
 
 use super::{fake::LEASE_CLOCK, *};
 use crate::wait::{BOUND, wait_until};
 
-pub(super) async fn at_level_1() -> Served {
-    with(RequestLimits { quota_bytes: None, ..LIMITS }).await
-}
-
-async fn with(limits: RequestLimits) -> Served {
-    let served = Served::start(limits).await;
-    served.fake.kv().raise(Level::History);
-    served
+pub(super) async fn without_quota() -> Served {
+    Served::start(RequestLimits { quota_bytes: None, ..LIMITS }).await
 }
 
 impl Served {
@@ -93,7 +84,7 @@ impl Renewals {
 
 #[tokio::test]
 async fn leases_are_granted_and_revoked_with_their_keys() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     let granted = served.grant(0, 60).await.expect("an id of the server's choice");
     assert!(granted.id > 0 && granted.ttl == 60, "{granted:?}");
     assert_eq!(granted.header.expect("always").revision, 1, "a grant makes no revision");
@@ -126,7 +117,7 @@ async fn leases_are_granted_and_revoked_with_their_keys() {
 
 #[tokio::test]
 async fn a_lease_ends_unless_it_is_kept_alive() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     for (id, key) in [(1, "kept"), (2, "lost"), (3, "lost too")] {
         served.grant(id, 2).await.expect("a new lease");
         served.attach(key, id).await;
@@ -153,7 +144,7 @@ async fn a_lease_ends_unless_it_is_kept_alive() {
 /// turns.
 #[tokio::test]
 async fn ids_ascend_from_grant_to_grant() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     let mut ids = Vec::new();
     for _ in 0..50 {
         ids.push(served.grant(0, 60).await.expect("a new lease").id);
@@ -166,7 +157,7 @@ async fn ids_ascend_from_grant_to_grant() {
 /// The lease's time is over, and the log takes its revocation late.
 #[tokio::test]
 async fn a_renewal_waits_for_the_revocation_under_way() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     served.grant(1, 1).await.expect("a new lease");
     served.attach("k", 1).await;
     let held = served.fake.0.revocations.lock().await;
@@ -185,7 +176,7 @@ async fn a_renewal_waits_for_the_revocation_under_way() {
 /// follow it.
 #[tokio::test]
 async fn the_id_of_a_lease_that_exists_is_refused_without_an_entry() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     served.grant(1, 600).await.expect("granted");
     let exists = "etcdserver: lease already exists";
     assert_status(served.grant(1, 600).await, Code::FailedPrecondition, exists);
@@ -195,7 +186,7 @@ async fn the_id_of_a_lease_that_exists_is_refused_without_an_entry() {
 /// The owner revokes the lease and reuses its id, while the leader's own revocation is on its way to the log.
 #[tokio::test]
 async fn a_lease_with_an_id_of_before_has_its_full_length() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     served.grant(1, 1).await.expect("a new lease");
     served.left(1).await; // so that its end is held
     let held = served.fake.0.revocations.lock().await;
@@ -215,7 +206,7 @@ async fn a_lease_with_an_id_of_before_has_its_full_length() {
 /// The member leads again, in a later term. Others may have renewed the lease meanwhile.
 #[tokio::test]
 async fn a_new_term_gives_leases_their_full_length() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     served.grant(1, 5).await.expect("a new lease");
     served.age_leases(Duration::from_secs(3)).await;
     assert_eq!(served.left(1).await.ttl, 2);
@@ -231,7 +222,7 @@ async fn a_new_term_gives_leases_their_full_length() {
 /// A deposed leader finds a lease expired by its own clock, and its revocation reaches the next leader's log.
 #[tokio::test]
 async fn a_deposed_leader_ends_no_lease() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     served.grant(1, 2).await.expect("a new lease");
     served.left(1).await; // so that its end is held in term 3
     let held = served.fake.0.revocations.lock().await;
@@ -248,7 +239,8 @@ async fn a_deposed_leader_ends_no_lease() {
 #[tokio::test]
 async fn a_leader_that_cannot_confirm_it_renews_nothing() {
     let served =
-        with(RequestLimits { request_timeout: Duration::from_millis(300), ..LIMITS }).await;
+        Served::start(RequestLimits { request_timeout: Duration::from_millis(300), ..LIMITS })
+            .await;
     served.grant(1, 60).await.expect("a new lease");
     served.left(1).await;
     served.fake.0.is_cut_off.store(true, Ordering::Relaxed);
@@ -265,7 +257,7 @@ async fn a_leader_that_cannot_confirm_it_renews_nothing() {
 /// The client counts the lease from the answer, and another member may lead by then.
 #[tokio::test]
 async fn a_leader_that_was_paused_asks_again_whether_it_leads() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     served.grant(1, 60).await.expect("a new lease");
     served.left(1).await;
     let rounds = || served.fake.0.rounds.load(Ordering::Relaxed);
@@ -290,7 +282,7 @@ async fn a_leader_that_was_paused_asks_again_whether_it_leads() {
 /// Proposing all revocations at once would fill the node's queue, and clients' writes would be refused.
 #[tokio::test]
 async fn many_leases_that_end_together_let_writes_pass() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     let held = served.fake.0.revocations.lock().await;
     for id in 1..=10_000 {
         let grant = command::Op::Grant(Grant { id, ttl: 0 });
@@ -309,7 +301,7 @@ async fn many_leases_that_end_together_let_writes_pass() {
 
 #[tokio::test]
 async fn other_members_ask_the_leader() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     served.grant(1, 60).await.expect("a new lease");
     served.fake.follow(TERM + 2);
     let mut renewals = Renewals::open(&served).await;
@@ -330,7 +322,7 @@ async fn other_members_ask_the_leader() {
 
 #[tokio::test]
 async fn without_space_leases_are_renewed_and_revoked_but_not_granted() {
-    let served = with(LIMITS).await;
+    let served = Served::start(LIMITS).await;
     served.grant(1, 60).await.expect("a new lease");
     while served.kv().put(put("k", vec![0; 500])).await.is_ok() {}
     let full = "etcdserver: mvcc: database space exceeded";
@@ -342,7 +334,7 @@ async fn without_space_leases_are_renewed_and_revoked_but_not_granted() {
 /// Kubernetes keeps events by leases that hundreds of keys share.
 #[tokio::test]
 async fn a_transaction_attaches_a_key_to_its_lease() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     served.grant(1, 60).await.expect("a new lease");
     let put = |lease| PutRequest { lease, ..put("k", "v") };
     let txn = |lease| TxnRequest {
@@ -359,7 +351,7 @@ async fn a_transaction_attaches_a_key_to_its_lease() {
 
 #[tokio::test]
 async fn a_lease_does_not_end_while_its_renewal_waits_for_a_slow_apply() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     // The renewal of the second lease waits on the stream, behind that of the first.
     let mut renewals = Renewals::open(&served).await;
     let slow = served.fake.0.confirming.lock().await;

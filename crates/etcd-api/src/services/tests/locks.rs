@@ -6,7 +6,7 @@ use oarlock_etcd_proto::{
 };
 use tokio::{task::JoinHandle, time::timeout};
 
-use super::{leases::at_level_1, *};
+use super::{leases::without_quota, *};
 use crate::wait::{BOUND, wait_until};
 
 type Waiting = JoinHandle<Result<LockResponse, Status>>;
@@ -44,7 +44,7 @@ impl Served {
 
 #[tokio::test]
 async fn a_lock_has_one_holder_at_a_time_in_the_order_of_asking() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     for lease in [0xa, 0xb, 0xc] {
         served.grant(lease, 60).await.expect("a new lease");
     }
@@ -70,7 +70,7 @@ async fn a_lock_has_one_holder_at_a_time_in_the_order_of_asking() {
 
 #[tokio::test]
 async fn a_waiter_whose_call_ends_is_removed() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     for lease in [1, 2, 3] {
         served.grant(lease, 60).await.expect("a new lease");
     }
@@ -87,7 +87,7 @@ async fn a_waiter_whose_call_ends_is_removed() {
 /// the same key.
 #[tokio::test]
 async fn a_waiter_that_is_removed_late_takes_no_lock_away() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     for lease in [1, 2] {
         served.grant(lease, 60).await.expect("a new lease");
     }
@@ -104,7 +104,7 @@ async fn a_waiter_that_is_removed_late_takes_no_lock_away() {
 
 #[tokio::test]
 async fn a_waiter_whose_lease_ends_gets_no_lock() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     for (lease, ttl) in [(1, 60), (2, 1)] {
         served.grant(lease, ttl).await.expect("a new lease");
     }
@@ -119,7 +119,7 @@ async fn a_waiter_whose_lease_ends_gets_no_lock() {
 
 #[tokio::test]
 async fn errors_of_locks_have_no_code_of_their_own() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     let unknown = "etcdserver: requested lease not found";
     assert_status(served.lock("l", 5).await, Code::Unknown, unknown);
     let own = served.lock("l", 0).await.expect("with a lease of its own");

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::{
     batches::{Connection, ROOMY, code, framed},
-    leases::at_level_1,
+    leases::without_quota,
     *,
 };
 use crate::wait::BOUND;
@@ -57,7 +57,7 @@ async fn a_message_of_several_gzip_members_is_read_whole() {
 
 #[tokio::test]
 async fn a_call_ends_at_its_timeout_on_every_path() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     let connection = Connection::open(&served).await;
     for lease in [1, 2] {
         served.grant(lease, 60).await.expect("a new lease");
@@ -126,7 +126,7 @@ async fn only_a_post_of_grpc_is_carried_out() {
 
 #[tokio::test]
 async fn base64_may_have_line_ends_and_an_empty_store_has_a_size_and_a_hash() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     for (path, field) in [("status", "dbSize"), ("hash", "hash"), ("hashkv", "hash")] {
         let answer = post(&served, &format!("maintenance/{path}"), "{}").await.parsed();
         assert!(!answer.body[field].is_null(), "{path}: 0 is left out");
@@ -138,7 +138,7 @@ async fn base64_may_have_line_ends_and_an_empty_store_has_a_size_and_a_hash() {
 /// Go's client sends each renewal in a frame of its own.
 #[tokio::test]
 async fn renewals_that_the_server_does_not_take_yet_stop_neither_the_connection_nor_other_calls() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     let connection = Connection::open(&served).await;
     let _no_renewal_ends = served.fake.0.confirming.lock().await;
     let (_answer, mut renewals) = connection.begin(KEEP_ALIVE, "application/grpc");
@@ -158,7 +158,7 @@ async fn renewals_that_the_server_does_not_take_yet_stop_neither_the_connection_
 
 #[tokio::test]
 async fn a_stream_with_a_full_window_leaves_one_for_other_calls() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     let connection = Connection::open(&served).await;
     let (_answer, mut renewals) = connection.begin(KEEP_ALIVE, "application/grpc");
     connection.settle().await;

@@ -13,7 +13,6 @@ use crate::replica::quota::used_bytes;
 async fn start() -> Served {
     let served =
         Served::start(RequestLimits { max_request_bytes: 1 << 20, max_txn_ops: 9, ..LIMITS }).await;
-    served.fake.kv().raise(Level::History);
     served
 }
 

@@ -4,7 +4,7 @@ use bytes::{Buf, BytesMut};
 use h2::{RecvStream, client::ResponseFuture};
 use oarlock_etcd_proto::etcdserverpb::{RangeResponse, RangeStreamResponse, StatusResponse};
 use oarlock_grpc::MESSAGE_HEADER;
-use oarlock_kv::{Level, pb::range_request::SortOrder};
+use oarlock_kv::pb::range_request::SortOrder;
 use prost::Message;
 use tokio::time::sleep;
 
@@ -20,7 +20,6 @@ use crate::{
 /// A member with 300 keys, of which every thirtieth is longer than a message usually is.
 async fn filled() -> Served {
     let served = Served::start(ROOMY).await;
-    served.fake.kv().raise(Level::History);
     for number in 0..300 {
         let len = if number % 30 == 29 { 600_000 } else { 1000 };
         served.kv().put(put(&format!("k{number:03}"), vec![7; len])).await.expect("served");

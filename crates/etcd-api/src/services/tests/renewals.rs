@@ -10,7 +10,7 @@ use tonic::codegen::tokio_stream;
 
 use super::{
     batches::{Connection, framed, read_on},
-    leases::at_level_1,
+    leases::without_quota,
     protocol::gzipped,
     *,
 };
@@ -51,7 +51,7 @@ fn answered_ids(mut bytes: &[u8]) -> Vec<i64> {
 
 #[tokio::test]
 async fn a_bad_renewal_ends_its_stream_after_the_answers_to_earlier_ones() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     let connection = Connection::open(&served).await;
     let raw = Bytes::from_static;
     for (what, encoding, last, expected) in [
@@ -84,7 +84,7 @@ async fn a_bad_renewal_ends_its_stream_after_the_answers_to_earlier_ones() {
 
 #[tokio::test]
 async fn renewals_are_answered_in_order_and_a_thousand_share_a_round() {
-    let served = at_level_1().await;
+    let served = without_quota().await;
     served.age_leases(Duration::ZERO).await;
     let connection = Connection::open(&served).await;
     let rounds = || served.fake.0.rounds.load(Ordering::Relaxed);

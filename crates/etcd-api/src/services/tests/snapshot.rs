@@ -2,7 +2,6 @@
 
 use oarlock_etcd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use oarlock_kv::{
-    Level,
     backup::{self, Checksum, UsersPolicy},
     pb::{Compaction, command},
 };
@@ -93,7 +92,6 @@ async fn a_backup_holds_what_was_there_while_writes_go_on() {
 #[tokio::test]
 async fn so_many_backups_are_sent_at_once_and_no_more() {
     let served = Served::start(ROOMY).await;
-    served.fake.kv().raise(Level::History);
     for number in 0..40 {
         put(&served, "key".to_owned(), vec![number; 50_000]).await;
         put(&served, format!("key {number}"), vec![number; 50_000]).await;

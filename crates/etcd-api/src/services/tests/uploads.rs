@@ -4,7 +4,7 @@ use h2::{SendStream, client::ResponseFuture};
 use oarlock_etcd_proto::etcdserverpb::{
     AuthenticateRequest, LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest,
 };
-use oarlock_kv::{Level, pb::watch_request::RequestUnion};
+use oarlock_kv::pb::watch_request::RequestUnion;
 use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
 
 use super::{
@@ -41,7 +41,6 @@ fn cut(mut whole: Bytes) -> Bytes {
 #[tokio::test]
 async fn an_incomplete_body_is_counted_on_every_path_until_its_client_has_gone() {
     let served = Served::start(ROOMY).await;
-    served.fake.kv().raise(Level::History);
     let _no_renewal_ends = served.fake.0.confirming.lock().await;
 
     let (small, large) = (framed(&put("k", vec![0; 50_000])), framed(&put("k", vec![0; 300_000])));
@@ -103,7 +102,6 @@ async fn a_login_is_too_small_to_hold_a_part_of_the_budget() {
 #[tokio::test]
 async fn stalled_uploads_stay_within_the_budget_and_keep_nobody_out() {
     let (served, limit) = (Served::start(ROOMY).await, ROOMY.request_budget_bytes());
-    served.fake.kv().raise(Level::History);
     served.grant(1, 600).await.expect("a new lease");
     let (connection, large) =
         (Connection::open(&served).await, framed(&put("k", vec![0; 1_000_000])));

@@ -105,49 +105,39 @@ fn the_advice_for_a_member_with_a_verdict_works() {
     assert_eq!(site.voters(1), [1, 2, 4].into());
 }
 
-/// Four of the five founders run, so the group has no history id. Host 4 is copied before or after it has had a leader.
+/// Host 4 is copied before it has had a leader, and so without a history id.
 #[test]
-fn a_copy_without_a_history_id_stays_down_and_is_kept_if_it_has_run() {
-    for has_run in [false, true] {
-        let mut site = Site::new(5, 1);
-        site.stop(5);
-        for host in 1..=4 {
-            site.host(host).restore(1, 1..=5, 0, &mut backup(&[])).expect("a new group");
-        }
-        let unused = site.disks[&4].after(Unsynced::Kept);
-        site.until("it has a leader", |it| it.leader(1).is_some());
-        lead(&mut site, 1);
-        site.steps(100);
-        let copy = if has_run { site.disks[&4].after(Unsynced::Kept) } else { unused };
-        site.command(1, 1, &[7]);
-        site.steps(10);
-        assert_eq!(site.node(1, 1).expect("it runs").cluster().history(), None);
-
-        site.stop(4);
-        site.disks.insert(4, copy);
-        site.applied.lock().clear();
-        site.start(4);
-        site.until("it has lost entries", |it| is_quarantined(it, 4));
-        site.steps(10);
-
-        site.start(4);
-        let down = site.host(4).group(1).map(drop).expect_err("M19");
-        let down = format!("{down:?}");
-        assert!(down.contains("has lost entries"), "{down}");
-        assert_eq!(down.contains("may hold the only copy"), has_run, "M22: {down}");
-
-        site.steps(200); // removals wait until the members have been connected for a while
-        let leader = site.leader(1).expect("it has one");
-        site.wait(leader.change_members(Change::Remove(5))).expect("a majority runs");
-        site.wait(leader.change_members(Change::Remove(4))).expect("a majority runs");
-        site.wait(site.host(1).add_member(1, 4).expect("it runs")).expect("a majority runs");
-        let is_replaced = site.within(400, |it| it.voters(1).contains(&4));
-        assert_eq!(is_replaced, !has_run, "M22: {}", site.describe());
-
-        if has_run {
-            site.host(4).remove(1).expect("it exists");
-            site.until("its successor votes", |it| it.voters(1).contains(&4));
-        }
-        assert_eq!(keys(&site, 4), [7]);
+fn a_copy_without_a_history_id_stays_down_until_it_is_replaced() {
+    let mut site = Site::new(5, 1);
+    site.stop(5);
+    for host in 1..=4 {
+        site.host(host).restore(1, 1..=5, 0, &mut backup(&[])).expect("a new group");
     }
+    let copy = site.disks[&4].after(Unsynced::Kept);
+    site.until("it has a leader", |it| it.leader(1).is_some());
+    lead(&mut site, 1);
+    site.steps(100);
+    site.command(1, 1, &[7]);
+    site.steps(10);
+
+    site.stop(4);
+    site.disks.insert(4, copy);
+    site.applied.lock().clear();
+    site.start(4);
+    site.until("it has lost entries", |it| is_quarantined(it, 4));
+    site.steps(10);
+
+    site.start(4);
+    let down = site.host(4).group(1).map(drop).expect_err("M19");
+    let down = format!("{down:?}");
+    assert!(down.contains("has lost entries"), "{down}");
+    assert!(!down.contains("may hold the only copy"), "M22: {down}");
+
+    site.steps(200); // removals wait until the members have been connected for a while
+    let leader = site.leader(1).expect("it has one");
+    site.wait(leader.change_members(Change::Remove(5))).expect("a majority runs");
+    site.wait(leader.change_members(Change::Remove(4))).expect("a majority runs");
+    site.wait(site.host(1).add_member(1, 4).expect("it runs")).expect("a majority runs");
+    site.until("its successor votes", |it| it.voters(1).contains(&4));
+    assert_eq!(keys(&site, 4), [7]);
 }

@@ -52,8 +52,8 @@ struct OwnFingerprint {
 }
 
 impl Node {
-    /// Begins a comparison if one is due and this node leads. Only a service compares as a sole member, and only after a
-    /// command, so that its next replay has a fingerprint to check.
+    /// Begins a comparison if one is due and this node leads. Only a service compares as a sole member, and only after
+    /// a command, so that its next replay has a fingerprint to check.
     pub(super) fn begin_comparison(&mut self, now: Instant) {
         let interval = self.shared.config.comparison_interval;
         if interval.is_zero() || now < self.comparisons.next {

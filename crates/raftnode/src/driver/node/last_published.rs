@@ -1,11 +1,11 @@
 //! The node thread's copy of what it has published, so that it takes the shared locks only when a value changes.
 
-use oarlock_core::driver::{Counters, HistoryState};
+use oarlock_core::driver::{Counters, HistoryState, SecretState};
 use oarlock_core::{Core, Vitals};
 use oarlock_wire::levels::LevelUpgrades;
 
-/// The vitals, the durable index, whether the node leads alone, and the history.
-type Progress = (Vitals, u64, bool, HistoryState);
+/// The vitals, the durable index, whether the node leads alone, the history, and the secret.
+type Progress = (Vitals, u64, bool, HistoryState, SecretState);
 
 /// Each `update_*` method returns whether the value has changed.
 #[derive(Debug)]

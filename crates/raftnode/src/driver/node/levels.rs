@@ -1,13 +1,20 @@
-//! Raises the levels, and publishes them.
+//! Raises the levels, publishes them, and warns while they leave the peer port open.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use oarlock_core::driver::levels;
 use oarlock_core::util::hex::Hex;
 use oarlock_membership::Levels;
+use oarlock_wire::levels::SECRET;
 
 use super::Node;
 use crate::log;
+
+/// How long a cluster with a leader may lack its secret before a member says so. Founders seldom start further apart.
+pub(super) const OPEN_PORT_GRACE: Duration = Duration::from_secs(10);
+/// The pause before that warning is repeated.
+const OPEN_PORT_REMINDER: Duration = Duration::from_hours(1);
 
 impl Node {
     /// Proposes the next levels, on a leader whose members are all connected and can read them (L1).
@@ -26,6 +33,41 @@ impl Node {
             log::debug!(
                 id:% = Hex(shared.id), from:%, to:%;
                 "every connected member reads level {to}: the cluster rises to it from {from}"
+            );
+        }
+    }
+
+    /// Names the members that keep the cluster from having a secret, if this member's port needs one (M27).
+    pub(super) fn warn_of_open_port(&mut self, now: Instant) {
+        if now < self.checks_port_at || self.core.level_upgrades().in_log().library >= SECRET {
+            return;
+        }
+        self.checks_port_at = now + OPEN_PORT_GRACE;
+
+        let shared = &self.shared;
+        let vitals = self.core.vitals();
+        let is_current = vitals.leader != 0 && self.core.cluster().member(shared.id).is_some();
+        let is_plain = shared.transport.get().is_some_and(|it| it.accepts_anonymous());
+        if !is_current || !is_plain {
+            return;
+        }
+
+        let held_back_by = shared.held_back_by(Levels::new(SECRET, 0));
+        let causes = held_back_by.iter().map(|member| {
+            let name = shared.member_label(member.id);
+            match member.reads {
+                Some(reads) => format!("member {name} reads up to level {reads}"),
+                None => format!("member {name} is not connected"),
+            }
+        });
+        let causes = causes.collect::<Vec<_>>().join(", ");
+        if !causes.is_empty() {
+            self.checks_port_at = now + OPEN_PORT_REMINDER;
+            log::warn!(
+                id:% = Hex(shared.id);
+                "any process that reaches the peer port can read and change the data, because the cluster has no \
+                 secret below library level {SECRET}: {causes}. Start, upgrade or remove these members, and lift \
+                 their caps (--max-levels, Config::max_levels or max_version), or use TLS with a CA"
             );
         }
     }

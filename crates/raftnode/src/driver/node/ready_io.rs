@@ -103,14 +103,16 @@ impl Driver for Node {
 
         let durable = self.core.durable_index();
         let history = self.core.history();
+        let secret = self.core.secret();
         let has_progress =
-            self.last_published.update_progress((vitals, durable, leads_alone, history));
+            self.last_published.update_progress((vitals, durable, leads_alone, history, secret));
         if has_progress {
             self.shared.publish(|published| {
                 published.vitals = vitals;
                 published.durable = durable;
                 published.leads_alone = leads_alone;
                 published.history = history;
+                published.secret = secret;
                 if let Some(summary) = self.core.log_summary()
                     && let Some(copy) = &mut published.summary
                 {

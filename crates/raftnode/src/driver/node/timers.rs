@@ -68,6 +68,7 @@ impl Node {
         self.shorten_first_election(now);
         self.publish_attributes(now); // with the id of the data directory (M1)
         self.compare_own_urls(now);
+        self.warn_of_open_port(now);
         self.discover_peers(now);
         if !self.sleep.is_asleep {
             self.begin_comparison(now);

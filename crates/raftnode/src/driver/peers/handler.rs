@@ -9,6 +9,7 @@ use bytes::Bytes;
 use oarlock_admission::Fitness;
 use oarlock_core::driver::{Acknowledged, handshake};
 use oarlock_core::util::hex::Hex;
+use oarlock_membership::Cluster;
 use oarlock_transport::{FrameFault, Handler, Lane, PeerInfo, Refusal};
 use oarlock_wire::{self as wire, Hello, Inbound};
 use parking_lot::{Mutex, RwLock};
@@ -69,12 +70,8 @@ impl PeerHandler {
 
     /// Whether a peer may connect to this node.
     fn check_peer(&self, peer: &PeerInfo) -> Result<Hello, Refusal> {
-        let (cluster, known) = self.shared.read(|published| {
-            (Arc::clone(&published.cluster), self.known_peer(published, peer.id))
-        });
-        let hello = handshake::check_hello(&peer.hello, known, |hello| {
-            self.shared.is_admitted(peer.id, hello.start_nonce)
-        })?;
+        let (cluster, known) = self.known_peer(peer.id);
+        let hello = handshake::check_hello(peer, known)?;
         handshake::check_max_learners(&hello, &cluster)?;
 
         let is_member = cluster.member(peer.id).is_some();
@@ -96,19 +93,40 @@ impl PeerHandler {
         Ok(hello)
     }
 
-    /// What this node knows of a peer, for comparison with its hello.
-    fn known_peer(&self, published: &Published, peer: u64) -> handshake::KnownPeer {
-        let acknowledged = published.matched.get(&peer).map(|index| Acknowledged {
-            term: published.matched_term,
-            index: *index,
-            commit: published.vitals.commit,
-        });
-        handshake::KnownPeer {
-            is_removed: published.removed.contains(&peer),
-            history: published.history,
-            directory_id: published.directory_ids.get(&peer).copied(),
-            acknowledged,
-            floor: self.shared.config.floor(),
+    /// The members, and what this node knows of a peer, for comparison with its hello.
+    fn known_peer(&self, peer: u64) -> (Arc<Cluster>, handshake::KnownPeer) {
+        let shared = &self.shared;
+        let levels = shared.gate.lock().level_upgrades().in_log();
+        let admitted_start = shared.links.last_admitted(peer).start_nonce;
+
+        shared.read(|published| {
+            let acknowledged = published.matched.get(&peer).map(|index| Acknowledged {
+                term: published.matched_term,
+                index: *index,
+                commit: published.vitals.commit,
+            });
+            let known = handshake::KnownPeer {
+                is_removed: published.removed.contains(&peer),
+                history: published.history,
+                directory_id: published.directory_ids.get(&peer).copied(),
+                acknowledged,
+                floor: shared.config.floor(),
+                levels,
+                secret: published.secret,
+                admitted_start,
+            };
+            (Arc::clone(&published.cluster), known)
+        })
+    }
+
+    /// Lets a sole voter find out from a peer without its secret whether its own data is an old copy.
+    fn heed_outsider(&self, peer: &PeerInfo) {
+        let shared = &self.shared;
+        if shared.read(|own| handshake::heeds_outsiders(shared.id, &own.cluster, &own.vitals))
+            && let Ok(hello) = Hello::decode(peer.hello.clone())
+        {
+            self.compare_logs(peer.id, &hello);
+            let _ = shared.check_membership(Some((peer, shared.id))); // the next handshake tries again
         }
     }
 
@@ -223,6 +241,7 @@ impl Handler for PeerHandler {
     fn hello(&self, peer: u64) -> Bytes {
         let shared = &self.shared;
         let levels = shared.gate.lock().own();
+        let echo = shared.links.last_admitted(peer).secret;
         shared.read(|published| {
             let acknowledged = shared.acknowledged_by_writer.load(Ordering::SeqCst);
             let own = handshake::LocalNode {
@@ -237,6 +256,7 @@ impl Handler for PeerHandler {
                 matched: &published.matched,
                 matched_term: published.matched_term,
                 directory_ids: &published.directory_ids,
+                secret: published.secret.shown(echo),
             };
             own.hello(peer, levels)
         })
@@ -251,8 +271,13 @@ impl Handler for PeerHandler {
         let checked = self.check_peer(peer);
         match &checked {
             Ok(hello) => {
-                self.shared.link_admitted(peer.id, peer.max_frame, hello.start_nonce);
+                self.shared.link_admitted(peer.id, peer.max_frame, hello);
                 self.note_admitted(peer.id);
+            }
+            // Anybody may have sent this, so it changes nothing about the member whose id it names.
+            Err(Refusal::NoSecret) => {
+                self.heed_outsider(peer);
+                return Err(Refusal::NoSecret);
             }
             Err(refusal) => {
                 self.shared.link_refused(peer.id, false, refusal);
@@ -364,149 +389,4 @@ impl Handler for PeerHandler {
 }
 
 #[cfg(test)]
-mod tests {
-    use oarlock_core::bootstrap::{Boot, boot};
-    use oarlock_core::{Config, NoObserver};
-    use oarlock_logstore::{MemSnapshots, MemStore};
-    use oarlock_membership::{Cluster, Levels};
-    use oarlock_wire::levels::{FLOOR, LIBRARY, LevelGate, LevelUpgrades};
-
-    use super::*;
-    use crate::driver::state::NodeOptions;
-
-    /// The handler of a leader of three.
-    fn handler() -> (PeerHandler, u64) {
-        let list = [("a", ["http://h1:1"]), ("b", ["http://h2:1"]), ("c", ["http://h3:1"])];
-        let cluster = Cluster::from_initial("t", &list).expect("valid");
-        let [id, peer] = ["a", "b"].map(|name| cluster.member_by_name(name).expect("listed").id);
-        let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
-        let recovered = boot(&mut log, &snapshots, &Boot::New { id, cluster }).expect("it boots");
-        let (snapshots, observer) = (Arc::new(snapshots), Arc::new(NoObserver));
-        let gate = LevelGate::new(Levels::ZERO, LevelUpgrades::default());
-        let options = NodeOptions::default();
-        let shared =
-            NodeState::new(Config::new(), &recovered, snapshots, observer, gate, options, None)
-                .expect("no directory is marked");
-        (PeerHandler::new(Arc::new(shared)), peer)
-    }
-
-    fn current_hello() -> Hello {
-        Hello { library_level: LIBRARY, ..Hello::default() }
-    }
-
-    #[test]
-    fn a_peer_below_the_floor_is_refused_with_the_ways_out() {
-        let (handler, peer) = handler();
-        let greet = |library_level| {
-            let mut info = PeerInfo::new(peer, 1);
-            info.hello = Hello { library_level, ..Hello::default() }.encode();
-            handler.admit(&info)
-        };
-
-        let refused = greet(FLOOR - 1).expect_err("L10").to_string();
-        assert!(refused.contains("up to level 6.0, and none runs below 7.0"), "{refused}");
-        assert!(refused.contains("through that commit, or stop all members"), "{refused}");
-        greet(FLOOR).expect("it reads the floor");
-    }
-
-    /// Whether the handler takes a message, a batch and a snapshot of `peer` for what they are: garbage.
-    fn reads_what_arrives(handler: &PeerHandler, peer: u64) -> [bool; 3] {
-        let garbage = || Bytes::from_static(b"\xff");
-        let single = handler.receive(peer, Lane::Append, garbage(), Vec::new());
-        let batch = handler.receive_many(peer, Lane::Append, vec![(garbage(), Vec::new())]);
-        let snapshot = handler.receive_snapshot(peer, garbage(), 0, &mut std::io::empty());
-
-        let errors = [format!("{single:?}"), format!("{batch:?}"), format!("{snapshot:?}")];
-        errors.map(|error| !error.contains("was not admitted"))
-    }
-
-    #[test]
-    fn only_a_peer_that_was_admitted_last_is_heard() {
-        let (handler, peer) = handler();
-        let greet = |id, hello: Hello| {
-            let mut info = PeerInfo::new(id, 1);
-            info.hello = hello.encode();
-            handler.admit(&info)
-        };
-        assert_eq!(reads_what_arrives(&handler, peer), [false; 3], "M1: before any handshake");
-
-        greet(peer ^ 1, current_hello()).expect("another peer");
-        greet(peer, Hello::default()).expect_err("an empty hello");
-        assert_eq!(reads_what_arrives(&handler, peer), [false; 3], "M1: before its own handshake");
-
-        greet(peer, Hello { directory_id: 1, ..current_hello() }).expect("its first directory");
-        assert_eq!(reads_what_arrives(&handler, peer), [true; 3]);
-
-        handler.shared.publish(|published| published.directory_ids = BTreeMap::from([(peer, 1)]));
-        greet(peer, Hello { directory_id: 2, ..current_hello() }).expect_err("it was wiped");
-        assert_eq!(reads_what_arrives(&handler, peer), [false; 3], "M1: after a refusal");
-    }
-
-    /// Field 20 of a hello, byte for byte.
-    #[test]
-    fn a_hello_with_another_limit_of_learners_is_refused_by_name() {
-        let (handler, peer) = handler();
-        let greet = |hello: &'static [u8]| {
-            let mut info = PeerInfo::new(peer, 1);
-            info.hello = [&current_hello().encode()[..], hello].concat().into();
-            handler.admit(&info)
-        };
-        let four_learners = b"\xa0\x01\x04";
-        let one_learner = b"\xa0\x01\x01";
-
-        let refused = greet(four_learners).expect_err("L12").to_string();
-        assert!(refused.contains("max_learners is 4 on the refused member, and 1"), "{refused}");
-        greet(one_learner).expect("the same limit");
-        assert_eq!(Hello::decode(handler.hello(peer)).expect("a hello").max_learners, Some(1));
-    }
-
-    #[test]
-    fn a_node_without_a_history_id_hears_of_a_hello_that_shows_no_loss() {
-        for is_settled in [false, true] {
-            let (handler, peer) = handler();
-            handler.shared.publish(|published| published.history.is_settled = is_settled);
-            handler.compare_logs(peer, &Hello::default());
-            assert_eq!(handler.shared.inbox.has_reports(), !is_settled, "M19");
-        }
-    }
-
-    /// Each of the peer's connections sends the end of its log at the time when it was dialled.
-    #[test]
-    fn a_log_that_has_grown_since_its_hello_is_no_older_copy() {
-        let (handler, peer) = handler();
-        let acknowledged = |index| {
-            handler.shared.publish(|published| published.matched = [(peer, index)].into());
-        };
-        let greet = |start_nonce, last_index| {
-            let mut info = PeerInfo::new(peer, 1);
-            info.hello = Hello { last_index, start_nonce, ..current_hello() }.encode();
-            handler.admit(&info)
-        };
-        acknowledged(100);
-        greet(1, 100).expect("it holds everything");
-        acknowledged(110);
-        greet(1, 100).expect("the same start, dialled before it acknowledged more");
-        let older = greet(2, 100).expect_err("it started from an older copy");
-        assert!(older.to_string().contains("it had acknowledged 110"), "{older}");
-        greet(2, 100).expect_err("it does not get better by asking again");
-        greet(2, 110).expect("but whoever holds it all is welcome");
-    }
-    /// A partitioned leader remembers entries that the member acknowledged, and that a later leader has replaced. If
-    /// the two remaining members refused each other for that, neither could ever lead.
-    #[test]
-    fn what_a_later_leader_has_replaced_is_not_missed() {
-        let (handler, peer) = handler();
-        handler.shared.publish(|published| {
-            (published.matched, published.matched_term) = ([(peer, 100)].into(), 4);
-            published.vitals.commit = 90;
-        });
-        let greet = |start_nonce, term, last_index| {
-            let mut info = PeerInfo::new(peer, 1);
-            info.hello = Hello { term, last_index, start_nonce, ..current_hello() }.encode();
-            handler.admit(&info)
-        };
-        greet(1, 4, 95).expect_err("in the same term no other leader has replaced anything");
-        greet(2, 5, 89).expect_err("what is committed is never replaced");
-        greet(3, 5, 95).expect("it has followed another leader since");
-    }
-}
+mod tests;

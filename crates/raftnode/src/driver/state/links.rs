@@ -6,6 +6,7 @@ use std::time::Instant;
 use oarlock_core::util::hex::Hex;
 use oarlock_core::{LinkStatus, RefusalStatus};
 use oarlock_transport::{Lane, Refusal, Transport};
+use oarlock_wire::{Hello, Secret};
 use parking_lot::Mutex;
 
 use super::NodeState;
@@ -24,15 +25,22 @@ struct Link {
     refused: Option<Box<LastRefusal>>,
     /// The largest frame that the peer reads; 0 while that is not known.
     max_frame: u64,
-    /// The start nonce with which the peer was last admitted:
-    /// [`Hello::start_nonce`](oarlock_wire::Hello::start_nonce).
-    start_nonce: u64,
+    last_admitted: Admitted,
     /// The data directory id with which the peer was admitted; 0 if none.
     directory_id: u64,
     /// How often the peer was admitted.
     handshakes: u64,
     /// `None` before the first question or answer to the peer, and if the runtime keeps the allowance.
     allowance: Option<Box<QuestionAllowance>>,
+}
+
+/// What the last admitted hello of a peer has said.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Admitted {
+    /// See [`Hello::start_nonce`]; 0 if the peer was not admitted.
+    pub(crate) start_nonce: u64,
+    /// The echo: this member shows it to that peer alone, and never demands it.
+    pub(crate) secret: Option<Secret>,
 }
 
 #[derive(Debug)]
@@ -66,6 +74,10 @@ impl Links {
     /// Whether a peer was admitted with another data directory id than this one.
     pub(crate) fn has_other_directory_id(&self, peer: u64, directory_id: u64) -> bool {
         self.0.lock().get(&peer).is_some_and(|link| ![0, directory_id].contains(&link.directory_id))
+    }
+
+    pub(crate) fn last_admitted(&self, peer: u64) -> Admitted {
+        self.0.lock().get(&peer).map(|link| link.last_admitted).unwrap_or_default()
     }
 
     /// How often a peer was admitted.
@@ -147,18 +159,12 @@ impl NodeState {
         });
     }
 
-    /// Whether this start of the peer was admitted before, and so may have acknowledged entries since.
-    pub(crate) fn is_admitted(&self, peer: u64, start_nonce: u64) -> bool {
-        start_nonce != 0
-            && self.links.with(peer, |link| link.start_nonce == start_nonce) == Some(true)
-    }
-
     /// A peer was admitted. Warns if it cannot read the largest messages of this node: each side uses its own
     /// configuration, and a member never gets past an entry that is too long for it.
-    pub(crate) fn link_admitted(&self, peer: u64, max_frame: usize, start_nonce: u64) {
+    pub(crate) fn link_admitted(&self, peer: u64, max_frame: usize, hello: &Hello) {
         let max_frame = max_frame as u64;
         let has_changed = self.links.with(peer, |link| {
-            link.start_nonce = start_nonce;
+            link.last_admitted = Admitted { start_nonce: hello.start_nonce, secret: hello.secret };
             link.handshakes += 1;
             std::mem::replace(&mut link.max_frame, max_frame) != max_frame
         });

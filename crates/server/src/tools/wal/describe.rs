@@ -57,11 +57,13 @@ pub(super) fn entry(entry: &Entry) -> String {
     }
 }
 
-/// The data of an entry without the hash of a password or token. The log's owner is not asked for: its record may be
-/// the damaged one.
+/// The data of an entry without the hash of a password or token, or the cluster's secret. The log's owner is not asked
+/// for: its record may be the damaged one.
 pub(super) fn redacted(entry: &Entry) -> Bytes {
-    let Ok(Payload::Application { data, .. }) = Payload::decode(&entry.data) else {
-        return entry.data.clone();
+    let data = match Payload::decode(&entry.data) {
+        Ok(Payload::Application { data, .. }) => data,
+        Ok(levels @ Payload::Levels(_)) => return levels.encode(),
+        _ => return entry.data.clone(),
     };
     let header = &entry.data[..entry.data.len() - data.len()];
     [header, &command::redact(data)].concat().into()

@@ -273,6 +273,10 @@ impl<M: StateMachine> World<'_, M> {
         is_acceptor: bool,
     ) -> Result<(), Refusal> {
         let Some(pid) = self.pid_of(id) else { return Err(Refusal::Stopping) };
+        let mut peer = peer.clone();
+        peer.is_anonymous = is_acceptor;
+        let peer = &peer;
+
         let verdict = self.act(pid, |node, _| {
             let admission = &mut node.process.admission;
             let identified = if is_acceptor {
@@ -299,12 +303,26 @@ impl<M: StateMachine> World<'_, M> {
             Refusal::Rejected { .. } => {
                 self.has_lost(peer.id) || self.has_lost(id) || self.is_outdated(id, peer)
             }
+            Refusal::NoSecret => {
+                self.expose_if_locked_out(peer.id);
+                peer.is_anonymous
+            }
             Refusal::Stopping => true,
             _ => false,
         };
         if !holds {
             let what = format!("{id} refuses {} for no reason: {refusal} (M1)", peer.id);
             self.cluster.witness.violation(what);
+        }
+    }
+
+    /// A member that cannot be dialled, and has restarted between the upgrade and its own copy of the secret, stays out
+    /// (M27). The operator does what its warning says, and makes it reachable.
+    fn expose_if_locked_out(&mut self, id: u64) {
+        let node = self.cluster.node(id).filter(|_| self.connections.hidden == Some(id));
+        if node.is_some_and(|node| node.core.secret().shown(None).is_none()) {
+            self.env.trace.log(id, || "is made reachable, since it lacks the secret".into());
+            self.connections.hidden = None;
         }
     }
 

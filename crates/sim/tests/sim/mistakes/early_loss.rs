@@ -27,7 +27,7 @@ impl World {
         }
         self.wait(STEP_ROUNDS, |world| !world.histories.is_empty());
         // A leader that is elected before all founders have connected upgrades only with a later tick.
-        self.histories[0].outputs.delays_upgrade = true;
+        self.holds_levels = true;
         let knows_all = |node: &Node| {
             let known = node.reported_members();
             known.members().len() == count && known.members().all(|it| has_run(&known, it.id))
@@ -36,7 +36,7 @@ impl World {
             |world: &mut Self| (0..count).all(|at| world.node(at).is_some_and(knows_all));
         assert!(self.wait(STEP_ROUNDS, have_run), "a cluster without faults does not start");
         self.write(0);
-        self.histories[0].outputs.delays_upgrade = false;
+        self.holds_levels = false;
         let rounds = self.random.below(3);
         self.wait(rounds, |_| false);
 

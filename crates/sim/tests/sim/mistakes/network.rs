@@ -4,6 +4,7 @@ use std::iter::successors;
 use std::mem::take;
 
 use oarlock_core::bootstrap::Unwelcome;
+use oarlock_core::driver::SecretState;
 use oarlock_core::driver::handshake::must_stop;
 use oarlock_sim::harness::{Packet, Transmission, is_accepted};
 use oarlock_transport::Refusal;
@@ -103,8 +104,8 @@ impl World {
             return self.check_outgrown(to, from);
         }
 
-        match self.greet(from, to)? {
-            Ok(()) if self.greet(to, from)?.is_ok() => {
+        match self.greet(from, to, true)? {
+            Ok(()) if self.greet(to, from, false)?.is_ok() => {
                 if self.unite_founders(from, to) {
                     return None;
                 }
@@ -126,11 +127,13 @@ impl World {
     }
 
     /// The member on machine `to` judges the hello of that on `from`.
-    fn greet(&mut self, from: usize, to: usize) -> Option<Result<(), Refusal>> {
+    fn greet(&mut self, from: usize, to: usize, has_dialled: bool) -> Option<Result<(), Refusal>> {
         let (sender, receiver) = (self.node(from)?, self.node(to)?);
-        let hello = sender.process.admission.introduce(&sender.core, &sender.gate, receiver.id);
+        let mut hello = sender.process.admission.introduce(&sender.core, &sender.gate, receiver.id);
+        hello.is_anonymous = has_dialled;
 
         let is_outdated = !sender.gate.own().covers(receiver.core.level_upgrades().in_log());
+        let lacks_secret = !matches!(sender.core.secret(), SecretState::Committed(_));
         let is_removed = self.history(to).was_removed(sender.id);
         // An id that is published behind its member's removal has no effect, even if a rescue undoes the removal.
         let mut line = successors(self.label(to), |it| self.histories[*it].rescued_from);
@@ -165,7 +168,10 @@ impl World {
             self.trace(to, format_args!("refuses machine {from}: {refusal}"));
             if self.label(from) == self.label(to) {
                 assert!(
-                    is_removed || is_outdated || self.history(to).is_reverted,
+                    is_removed
+                        || is_outdated
+                        || (lacks_secret && *refusal == Refusal::NoSecret)
+                        || self.history(to).is_reverted,
                     "machine {to} refuses {from} of its own history: {refusal}"
                 );
             } else {

@@ -28,11 +28,10 @@ impl World {
 
     /// Prepares a cluster, and copies each new directory at an age of its own. Most ages are within the first rounds.
     fn prepare_with_copies(&mut self, past: Past, count: usize) {
-        let is_capped = self.random.one_in(3);
+        self.holds_levels = self.random.one_in(3);
         for at in 0..MACHINES {
             let oldest = OLDEST_COPY >> self.random.below(7);
-            let machine = &mut self.machines[at];
-            (machine.is_capped, machine.copy_age) = (is_capped, Some(self.random.below(oldest)));
+            self.machines[at].copy_age = Some(self.random.below(oldest));
         }
         self.prepare(past, count);
 
@@ -41,6 +40,11 @@ impl World {
             if self.machines[at].copies_at.take().is_some() {
                 self.copy_machine(at, Age::Drawn);
             }
+        }
+
+        if std::mem::take(&mut self.holds_levels) {
+            self.wait(10, |_| false); // the upgrade draws a history id
+            self.settle();
         }
 
         // A sole voter without a history id would serve on beside the cluster that it has grown into (M19).

@@ -30,7 +30,14 @@ impl World {
             self.set_up(at, plan);
         }
         self.restart_all(machines);
-        self.await_all(machines, STEP_ROUNDS, |node| node.core.history().is_settled);
+        let holds_levels = self.holds_levels;
+        self.await_all(machines, STEP_ROUNDS, |node| {
+            if holds_levels {
+                node.core.vitals().leader != 0
+            } else {
+                node.core.history().is_settled
+            }
+        });
         self.settle();
     }
 

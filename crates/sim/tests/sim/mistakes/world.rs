@@ -147,6 +147,8 @@ pub(super) struct World {
     pub(super) serving: Vec<usize>,
     /// The machines that have lately ended by the rules of M9 and M14.
     pub(super) yielded: BTreeSet<usize>,
+    /// Whether leaders leave the levels as they are, as those of an earlier release may.
+    pub(super) holds_levels: bool,
     /// Whether machines lose power while they raise the library level.
     cuts_upgrades: bool,
     pub(super) kind: Kind,
@@ -190,6 +192,7 @@ impl World {
             barred: BTreeMap::new(),
             serving: Vec::new(),
             yielded: BTreeSet::new(),
+            holds_levels: false,
             cuts_upgrades: false,
             kind,
             is_repairing: seed.is_multiple_of(2),
@@ -308,6 +311,7 @@ impl World {
     ) -> Option<T> {
         let directory = self.machines[at].directory?;
         let History { cluster, outputs, is_reverted, .. } = &mut self.histories[directory.history];
+        outputs.delays_upgrade = self.holds_levels;
         let done = cluster.step(directory.id, outputs, |node, cx| {
             let done = step(node, cx)?;
             process::poll(node, cx).map(|()| done)

@@ -86,8 +86,6 @@ pub(crate) struct Greeting {
     pub query: String,
     #[prost(uint32, tag = "12")]
     pub group: u32,
-    #[prost(bool, tag = "13")]
-    pub opens_reverse: bool,
     #[prost(bool, tag = "14")]
     pub resumes_snapshots: bool,
 }
@@ -95,7 +93,7 @@ pub(crate) struct Greeting {
 impl Greeting {
     /// A greeting with only the abilities that every member names.
     pub(crate) fn of_member() -> Self {
-        Self { opens_reverse: true, resumes_snapshots: true, ..Self::default() }
+        Self { resumes_snapshots: true, ..Self::default() }
     }
 }
 
