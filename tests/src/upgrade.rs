@@ -79,7 +79,7 @@ const FLAGS: [&str; 8] = [
 const WRITES_BETWEEN_STEPS: u64 = 200;
 
 /// How long a step may take.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_mins(1);
 
 struct Upgrade<'a> {
     options: &'a UpgradeOptions,

@@ -283,7 +283,7 @@ mod tests {
     fn a_listener_is_not_waited_for() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let taken = listener.local_addr().expect("bound");
-        let (_, holder) = bind(taken, false, Duration::from_secs(60)).expect_err("taken");
+        let (_, holder) = bind(taken, false, Duration::from_mins(1)).expect_err("taken");
         assert_eq!(holder, Some(Holder::Listener));
     }
 

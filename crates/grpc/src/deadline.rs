@@ -28,8 +28,8 @@ pub(crate) fn of(headers: &HeaderMap) -> Option<Instant> {
     let text = headers.get(&GRPC_TIMEOUT)?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let unit = match unit {
-        "H" => Duration::from_secs(3600),
-        "M" => Duration::from_secs(60),
+        "H" => Duration::from_hours(1),
+        "M" => Duration::from_mins(1),
         "S" => Duration::from_secs(1),
         "m" => Duration::from_millis(1),
         "u" => Duration::from_micros(1),

@@ -191,7 +191,7 @@ fn too_large(text: String) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use std::{convert::Infallible, io::Write};
+    use std::io::Write;
 
     use flate2::{Compression, write::GzEncoder};
     use tonic::{Code, codegen::tokio_stream};
@@ -210,7 +210,7 @@ mod tests {
 
     /// The messages of `body`, which arrives in frames of `size`.
     fn messages(body: &[u8], size: usize, budget: &RequestBudget) -> RequestMessages {
-        let frames = body.chunks(size).map(|it| Ok::<_, Infallible>(Bytes::copy_from_slice(it)));
+        let frames = body.chunks(size).map(|it| Ok::<_, !>(Bytes::copy_from_slice(it)));
         let body = Body::from_stream(tokio_stream::iter(frames.collect::<Vec<_>>()));
         let headers =
             HeaderMap::from_iter([(GRPC_ENCODING.clone(), "gzip".parse().expect("text"))]);

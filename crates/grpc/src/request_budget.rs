@@ -253,7 +253,7 @@ mod tests {
     /// Makes the incomplete bodies look stalled, or as if they had just begun.
     fn set_stalled(budget: &RequestBudget, is_stalled: bool) {
         let now = Instant::now();
-        let since = if is_stalled { now - STALL_TIMEOUT } else { now + Duration::from_secs(3600) };
+        let since = if is_stalled { now - STALL_TIMEOUT } else { now + Duration::from_hours(1) };
         for request in budget.0.lock().incomplete.values_mut() {
             request.since = since;
         }

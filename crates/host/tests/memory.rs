@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use oarlock_host::raftnode::{ApplyError, Committed, RestoreError, SnapshotId, SnapshotView};
 use oarlock_host::{Group, Host, HostBuilder, Machines, StateMachine, group_config};
 
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The target is 24 KB. The margin covers the memory that the allocator retains after the bursts, which is spread over
 /// few groups here.

@@ -190,7 +190,7 @@ pub struct Limits {
 /// A minute, and five million configurations.
 impl Default for Limits {
     fn default() -> Self {
-        Self { time: Duration::from_secs(60), configurations: 5_000_000 }
+        Self { time: Duration::from_mins(1), configurations: 5_000_000 }
     }
 }
 

@@ -359,7 +359,7 @@ impl Process {
             return Err("no pipes".into());
         };
         let mut answers = BufReader::new(output).lines();
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_mins(1);
 
         while Instant::now() < deadline {
             writeln!(input, "{command}")?;

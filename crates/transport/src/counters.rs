@@ -1,6 +1,7 @@
 //! The counters behind [`Stats`].
 
 use std::collections::BTreeMap;
+use std::mem::DropGuard;
 
 use parking_lot::Mutex;
 
@@ -30,9 +31,12 @@ impl Counters {
     }
 
     /// Adds one to a gauge of a known peer, until the result is dropped.
-    pub(crate) fn raise(&self, id: u64, gauge: fn(&mut PeerStats) -> &mut u64) -> RaisedGauge<'_> {
+    pub(crate) fn raise(&self, id: u64, gauge: fn(&mut PeerStats) -> &mut u64) -> impl Drop {
         self.peer(id, |peer| *gauge(peer) += 1);
-        RaisedGauge { counters: self, id, gauge }
+        // A peer that was removed and added again has new counters.
+        DropGuard::new(self, move |counters| {
+            counters.peer(id, |peer| *gauge(peer) = gauge(peer).saturating_sub(1));
+        })
     }
 
     pub(crate) fn add_peer(&self, id: u64) {
@@ -57,23 +61,6 @@ impl Counters {
 
     pub(crate) fn refused_us(&self, id: u64, refusal: &Refusal) {
         self.peer(id, |peer| increment(&mut peer.refused_us, refusal.label()));
-    }
-}
-
-/// Lowers a gauge when it is dropped, also by a panic.
-pub(crate) struct RaisedGauge<'a> {
-    counters: &'a Counters,
-    id: u64,
-    gauge: fn(&mut PeerStats) -> &mut u64,
-}
-
-impl Drop for RaisedGauge<'_> {
-    fn drop(&mut self) {
-        self.counters.peer(self.id, |peer| {
-            // A peer that was removed and added again has new counters.
-            let value = (self.gauge)(peer);
-            *value = value.saturating_sub(1);
-        });
     }
 }
 

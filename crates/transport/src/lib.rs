@@ -53,4 +53,4 @@ mod reporter;
 mod threads;
 
 /// A longer time, such as `Duration::MAX`, counts as this year, since it may not fit into an `Instant`.
-const LONGEST: std::time::Duration = std::time::Duration::from_secs(365 * 24 * 3600);
+const LONGEST: std::time::Duration = std::time::Duration::from_hours(365 * 24);

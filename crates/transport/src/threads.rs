@@ -145,7 +145,7 @@ mod tests {
         let threads = Threads::new();
         let sleeper = Arc::clone(&threads);
         threads
-            .spawn("sleeper".into(), move || assert!(sleeper.sleep(Duration::from_secs(60))))
+            .spawn("sleeper".into(), move || assert!(sleeper.sleep(Duration::from_mins(1))))
             .expect("a thread");
         assert!(threads.begin_stop());
         assert!(!threads.begin_stop(), "the second stop is not the first");

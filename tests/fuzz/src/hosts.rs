@@ -20,7 +20,7 @@ use super::protobuf;
 /// The field of a message that holds a message of a node.
 const NODE_MESSAGE: u32 = 6;
 const STEP: Duration = Duration::from_millis(100);
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Clone)]
 pub(crate) struct Empty;

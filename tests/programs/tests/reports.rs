@@ -13,7 +13,7 @@ fn the_situations_that_others_have_reported_hold() {
         let mut process =
             Process::spawn("reports", &mut command, &scratch.path().join("reports.log"))?;
 
-        let end = process.wait(Duration::from_secs(120))?;
+        let end = process.wait(Duration::from_mins(2))?;
         if end.success() { Ok(()) } else { Err(process.failure("failed")) }
     });
 }

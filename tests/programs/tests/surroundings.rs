@@ -14,7 +14,7 @@ use oarlock_service::{Node, Service};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::{Handle, Runtime};
 
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Counts its commands. With a runtime, it waits on that to restore, as one in front of an async database does.
 #[derive(Clone, Default, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ use std::time::Duration;
 const IMAGE_BYTES: u64 = 2 << 30;
 
 /// How long a tool such as `mount` may run, and how long a device may stay busy.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The control must lose a write within so many rounds. The kernel may happen to write its cache before one cut.
 const CONTROL_ROUNDS: u32 = 10;

@@ -10,7 +10,7 @@ use project::{Project, replace};
 use std::path::Path;
 use std::time::Duration;
 
-const BOUND: Duration = Duration::from_secs(120);
+const BOUND: Duration = Duration::from_mins(2);
 /// The writes that must be acknowledged before, during and after a fault.
 const WRITES: u64 = 100;
 const UP: &str = "docker compose up --wait";

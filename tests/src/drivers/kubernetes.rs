@@ -28,7 +28,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// How long a step may take on a busy machine.
-const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+const STEP_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Flags of kubeadm's manifest. The log is cut sooner than there, so that a new member starts from a snapshot.
 const FLAGS: [&str; 4] = [

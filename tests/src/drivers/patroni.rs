@@ -69,7 +69,7 @@ const LOCK_TTL_SECONDS: u64 = 30;
 const LOOP_WAIT_SECONDS: u64 = 2;
 
 /// How long a step may take: a lock that runs out, and a database that starts, on a busy machine.
-const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+const STEP_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Patroni's user, and the keys that it may read and write: those of its `namespace` and `scope`.
 const USER: &str = "patroni";

@@ -126,7 +126,7 @@ impl AlertTest<'_> {
     /// A member starts with a certificate near its end, and then gets one that is merely past two thirds of its life.
     fn expiring_certificate(&mut self) -> Outcome {
         const ALERTS: &[&str] = &["OarlockCertificateExpiresSoon"];
-        const HOUR: Duration = Duration::from_secs(3600);
+        const HOUR: Duration = Duration::from_hours(1);
         let (cert, key) = (self.dir.join("own.pem"), self.dir.join("own.key"));
         let issue_for_a_day = |age: Duration| -> Outcome {
             let start = SystemTime::now() - age;

@@ -29,7 +29,7 @@ const CLIENTS: usize = 8 * MEMBERS;
 const LEASES_PER_SESSION: usize = 14;
 /// The index of the log's active segment grows until the segment is full. These values fill one in about a quarter.
 const VALUE_BYTES: usize = 2000;
-const BOUND: Duration = Duration::from_secs(60);
+const BOUND: Duration = Duration::from_mins(1);
 /// An idle member frees compacted history once a second, and no metric shows that it has.
 const PURGE_TIME: Duration = Duration::from_millis(1200);
 

@@ -14,7 +14,7 @@ use std::process::Command;
 use std::time::Duration;
 
 /// A generous bound for a repair, which waits for elections, and for the members to count as connected.
-pub(crate) const BOUND: Duration = Duration::from_secs(120);
+pub(crate) const BOUND: Duration = Duration::from_mins(2);
 
 const REPAIRS: &str = "repairs itself";
 

@@ -49,7 +49,7 @@ fn the_survivor_has_every_acknowledged_write_and_is_rescued_once() {
                 .collect();
             // The end comes in the middle of the writes. Their number is checked once the writers have stopped.
             let are_enough = || (count.load(Ordering::Relaxed) > 200).then_some(());
-            let _ = eventually("the writes", Duration::from_secs(60), are_enough);
+            let _ = eventually("the writes", Duration::from_mins(1), are_enough);
             cluster.members[survivor].kill();
             cluster.members[leader].kill();
             stop.store(true, Ordering::Relaxed);

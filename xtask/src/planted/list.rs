@@ -10,10 +10,10 @@ use std::time::Duration;
 const LISTS: &str = "tests/planted";
 
 /// A test that runs longer than this hangs.
-pub(crate) const LIMIT: Duration = Duration::from_secs(300);
+pub(crate) const LIMIT: Duration = Duration::from_mins(5);
 
 /// The time in which a test must find a bug that other projects shipped, unless the list gives a shorter one.
-const SHIPPED_LIMIT: Duration = Duration::from_secs(60);
+const SHIPPED_LIMIT: Duration = Duration::from_mins(1);
 
 /// One bug, and the tests that must catch it.
 #[derive(Clone, Debug, PartialEq, Eq)]

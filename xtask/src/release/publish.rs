@@ -21,13 +21,13 @@ use std::time::{Duration, SystemTime};
 const ATTEMPTS: usize = 10;
 
 /// The wait before a retry for which the registry names no time in the future.
-const DEFAULT_WAIT: Duration = Duration::from_secs(60);
+const DEFAULT_WAIT: Duration = Duration::from_mins(1);
 
 /// Added to the time that the registry names, which is rounded down and read from another clock.
 const MARGIN: Duration = Duration::from_secs(5);
 
 /// The longest wait before a retry. crates.io accepts a new crate every ten minutes.
-const MAX_WAIT: Duration = Duration::from_secs(3600);
+const MAX_WAIT: Duration = Duration::from_hours(1);
 
 /// The start of the line in each crate's README that tells its reader to use a clone.
 const CLONE_LINE: &str = "Until it is on crates.io";

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, fs};
 
 /// A test that runs longer than this hangs, also on a busy machine.
-const LIMIT: Duration = Duration::from_secs(300);
+const LIMIT: Duration = Duration::from_mins(5);
 
 /// The most tests that run at once for each processor, if they all wait: for elections, deadlines and disks.
 const MAX_PER_PROCESSOR: usize = 6;

@@ -1,6 +1,7 @@
 //! A running member's answers to those that start.
 
 use std::fmt;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -168,22 +169,6 @@ impl JoinHandler {
     }
 }
 
-/// The right to replace a member, which one call has at a time.
-struct ReplacementPermit<'a>(&'a AtomicBool);
-
-impl<'a> ReplacementPermit<'a> {
-    fn take(is_taken: &'a AtomicBool) -> Option<Self> {
-        let was_taken = is_taken.swap(true, Ordering::Acquire);
-        if was_taken { None } else { Some(Self(is_taken)) }
-    }
-}
-
-impl Drop for ReplacementPermit<'_> {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::Release);
-    }
-}
-
 /// The work for one query.
 struct Call<'a> {
     handler: &'a JoinHandler,
@@ -262,8 +247,11 @@ impl Call<'_> {
             _ if !reads.covers(needed) => Ok(JoinAnswer::Needs(needed.library, needed.machine)),
             Some(false) => Ok(JoinAnswer::Listed),
             Some(true) => {
-                let _permit = ReplacementPermit::take(&self.handler.is_replacing)
-                    .ok_or("another member is being replaced")?;
+                let is_replacing = &self.handler.is_replacing;
+                if is_replacing.swap(true, Ordering::Acquire) {
+                    return Err("another member is being replaced".into());
+                }
+                let _permit = DropGuard::new(is_replacing, |it| it.store(false, Ordering::Release));
                 self.replace(&urls, &cluster).await
             }
             None if !has_tls && !self.is_waiting_at(&request.url).await => Err(format!(

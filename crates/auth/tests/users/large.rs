@@ -80,7 +80,7 @@ fn checks_between_changes_see_exactly_the_present_permissions() {
 #[test]
 fn neither_revocations_nor_ranges_across_roles_visit_all_permissions() {
     const RANGES: usize = 20_000;
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_mins(1);
     let range = |number: usize| format!("x{number:05} x{:05}", number + 1);
     let may_write = |users: &Users, from: usize, to: usize| {
         assert!(Instant::now() < deadline, "from {from} to {to}");

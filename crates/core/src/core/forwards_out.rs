@@ -25,7 +25,7 @@ const MAX_AWAITED: usize = 512;
 const MIN_RATE: f64 = (1 << 20) as f64;
 
 /// The length of a tick if the ticker is stopped, as in tests. It is so long that only ticks end a backoff.
-const MANUAL_TICK: Duration = Duration::from_secs(3600);
+const MANUAL_TICK: Duration = Duration::from_hours(1);
 
 /// The forwards without an answer, kept in case they have to be sent again.
 ///

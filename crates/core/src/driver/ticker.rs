@@ -118,6 +118,6 @@ mod tests {
         let start = Instant::now();
         let mut ticker = Ticker::new(Duration::ZERO, start);
         assert!(ticker.is_inert());
-        assert_eq!(ticker.take(start + Duration::from_secs(3600)), (0, 0));
+        assert_eq!(ticker.take(start + Duration::from_hours(1)), (0, 0));
     }
 }

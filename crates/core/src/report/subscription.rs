@@ -322,7 +322,7 @@ impl Subscribers {
 /// The instant `timeout` from now. An endless timeout, such as `Duration::MAX`, becomes a century, which an `Instant`
 /// can hold.
 pub fn after(timeout: Duration) -> Instant {
-    const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+    const CENTURY: Duration = Duration::from_hours(876_000);
     Instant::now() + timeout.min(CENTURY)
 }
 

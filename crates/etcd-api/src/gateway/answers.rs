@@ -1,7 +1,6 @@
 //! Answers of gRPC as the bodies of HTTP answers.
 
 use std::{
-    convert::Infallible,
     pin::Pin,
     task::{Context, Poll, ready},
 };
@@ -85,12 +84,12 @@ impl Lines {
 
 impl HttpBody for Lines {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         let next = match self.first.take() {
             Some(first) => Some(Ok(first)),
             None => ready!(self.messages.poll_next(cx)),

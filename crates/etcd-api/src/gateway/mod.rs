@@ -43,7 +43,7 @@ use tonic::{Status, codegen::Service};
 use self::{messages::Messages, requests::JsonLimits};
 
 /// How long the JSON of a request may take to arrive.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The limit for a request's JSON, as a multiple of the largest gRPC message. Base64 adds a third, and numbers and
 /// names take more bytes than in protobuf.

@@ -14,7 +14,7 @@ const WINDOW: Duration = Duration::from_secs(5);
 /// A member with fewer calls each second is not busy.
 const MIN_RATE: f64 = 200.0;
 /// How long the same client is not named again, and how long no other is.
-const SAME_PAUSE: Duration = Duration::from_secs(300);
+const SAME_PAUSE: Duration = Duration::from_mins(5);
 const OTHER_PAUSE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]

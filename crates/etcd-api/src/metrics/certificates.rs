@@ -15,7 +15,7 @@ use super::Page;
 
 /// How often the files are read, also while nobody connects.
 const INTERVAL: Duration = Duration::from_secs(5);
-const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const WARNING_INTERVAL: Duration = Duration::from_hours(24);
 
 /// The certificates of each port that has any. Clones share them.
 #[derive(Clone, Debug, Default)]

@@ -47,7 +47,7 @@ const HAND_OVER_PAUSE: Duration = Duration::from_millis(10);
 const STATUS_WAIT: Duration = Duration::from_millis(10);
 
 /// The deadline of proposals that wait for their outcome: it is known at the latest when the next term has an entry.
-const LONGEST_TERM: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const LONGEST_TERM: Duration = Duration::from_hours(87_600);
 
 /// A started node that runs a [`KvMachine`](crate::KvMachine), and what the API reports about.
 pub struct NodeParts {

@@ -91,14 +91,11 @@ impl QuotaLedger {
         headroom: Headroom,
         bytes: u64,
     ) -> Option<QuotaReservation> {
-        let mut reserved = self.reserved.load(SeqCst);
-        while bytes == 0 || reserved + bytes <= headroom.max_reserved {
-            match self.reserved.compare_exchange(reserved, reserved + bytes, SeqCst, SeqCst) {
-                Ok(_) => return Some(QuotaReservation { ledger: Arc::clone(self), bytes }),
-                Err(current) => reserved = current,
-            }
-        }
-        None
+        let add = |reserved| {
+            Some(reserved + bytes).filter(|sum| bytes == 0 || *sum <= headroom.max_reserved)
+        };
+        self.reserved.try_update(SeqCst, SeqCst, add).ok()?;
+        Some(QuotaReservation { ledger: Arc::clone(self), bytes })
     }
 }
 

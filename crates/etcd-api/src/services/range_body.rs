@@ -5,7 +5,6 @@
 
 use std::{
     collections::VecDeque,
-    convert::Infallible,
     pin::Pin,
     task::{Context, Poll},
 };
@@ -212,12 +211,12 @@ impl RangeBody {
 
 impl HttpBody for RangeBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         let status = match self.next_piece() {
             Some(Ok(piece)) if piece.is_empty() => {
                 cx.waker().wake_by_ref(); // other tasks have their turn

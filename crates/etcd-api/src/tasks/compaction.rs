@@ -19,9 +19,9 @@ use crate::{
 
 /// How often the size of the history is looked at.
 const TICK: Duration = Duration::from_secs(5);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 /// The interval of compactions in the mode `revision`, as in etcd.
-const BETWEEN_REVISIONS: Duration = Duration::from_secs(300);
+const BETWEEN_REVISIONS: Duration = Duration::from_mins(5);
 
 /// How much history is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn time_is_kept_and_compaction_comes_each_hour_at_most() {
-        let found = compactions(Retention::Time(Duration::from_secs(600)), 32, |_| 0);
+        let found = compactions(Retention::Time(Duration::from_mins(10)), 32, |_| 0);
         assert_eq!(found, [(11, 61), (21, 661), (31, 1261)]);
         let found = compactions(Retention::Time(3 * HOUR), 320, |_| 0);
         assert_eq!(found, [(186, 361), (246, 3961), (306, 7561)]);

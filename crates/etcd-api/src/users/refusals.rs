@@ -14,7 +14,7 @@ const REASONS: [&str; 5] =
 
 /// The limit for the lines of one reason in a [`PERIOD`].
 const MAX_LINES: u32 = 10;
-const PERIOD: Duration = Duration::from_secs(60);
+const PERIOD: Duration = Duration::from_mins(1);
 
 /// A name may be long, so the log has only its beginning.
 const MAX_NAME_CHARS: usize = 64;

@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_flood_neither_grows_the_table_nor_ends_a_session_in_use() {
-        const TTL: Duration = Duration::from_secs(3600);
+        const TTL: Duration = Duration::from_hours(1);
         let mut table = Sessions::new(64);
         for token in 0..1000 {
             let now = Duration::from_secs(token);

@@ -52,7 +52,7 @@ pub enum TokenKind {
 
 impl Default for TokenKind {
     fn default() -> Self {
-        Self::Simple { ttl: Duration::from_secs(300) }
+        Self::Simple { ttl: Duration::from_mins(5) }
     }
 }
 

@@ -110,7 +110,7 @@ mod tests {
         let members =
             vec![Member::new(1, ["http://localhost:2380"]), Member::new(2, ["http://b:7"])];
 
-        let failing = Lookup { resolve: |_| Vec::new(), bound: Duration::from_secs(60) };
+        let failing = Lookup { resolve: |_| Vec::new(), bound: Duration::from_mins(1) };
         let working = Lookup { resolve: |_| vec![IpAddr::from([10, 0, 0, 2])], ..failing };
         let mut known = Known::default();
         known.look_up(failing, &config, &members);

@@ -57,7 +57,7 @@ const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// As in etcd.
 const DEFAULT_SLOW_REQUEST: Duration = Duration::from_millis(300);
 /// The default interval of progress notifications, as in etcd.
-const DEFAULT_PROGRESS: Duration = Duration::from_secs(600);
+const DEFAULT_PROGRESS: Duration = Duration::from_mins(10);
 
 /// The largest request that fits a segment of the log, of 64 MiB, beside the segment's list of members.
 const LARGEST_REQUEST_BYTES: usize = (64 << 20) - (64 << 10);

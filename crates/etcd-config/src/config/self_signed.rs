@@ -11,7 +11,7 @@ use oarlock_transport::tls::Request;
 
 use crate::error::{ConfigError, ErrorKind};
 
-const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+const YEAR: Duration = Duration::from_hours(365 * 24);
 /// The longest validity, in years.
 const MAX_YEARS: u32 = 100;
 
@@ -64,7 +64,7 @@ impl SelfSigned {
         let now = SystemTime::now();
         let made = Request::new(&self.hosts)
             .common_name("oarlock")
-            .valid(now - Duration::from_secs(3600), now + YEAR * self.years)
+            .valid(now - Duration::from_hours(1), now + YEAR * self.years)
             .self_signed()
             .map_err(|error| self.failure(&error))?;
 

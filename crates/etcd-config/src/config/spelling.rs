@@ -229,7 +229,7 @@ mod tests {
 
     use super::*;
 
-    const ZONE: Lookup = Lookup { resolve: zone, bound: Duration::from_secs(60) };
+    const ZONE: Lookup = Lookup { resolve: zone, bound: Duration::from_mins(1) };
 
     fn zone(name: &str) -> Vec<IpAddr> {
         let hosts: &[u8] = match name {

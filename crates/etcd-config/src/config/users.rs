@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// The lifetime of both kinds of token, as in etcd.
-const DEFAULT_TTL: Duration = Duration::from_secs(300);
+const DEFAULT_TTL: Duration = Duration::from_mins(5);
 
 const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
 const DEFAULT_BCRYPT_COST: u32 = 10;

@@ -175,7 +175,7 @@ mod tests {
         output.drain();
         drop(blocked);
 
-        assert_eq!(reports.recv_timeout(Duration::from_secs(60)), Ok(3000 - 1024), "S12");
+        assert_eq!(reports.recv_timeout(Duration::from_mins(1)), Ok(3000 - 1024), "S12");
         let written = sink.0.lock();
         assert_eq!(written.len(), MAX_WAITING_BYTES + 4);
         assert!(written.ends_with(b"last"));

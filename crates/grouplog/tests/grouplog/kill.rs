@@ -24,7 +24,7 @@ fn write(dir: &str) {
     let log = options().open(dir).expect("it opens");
     let mut stores: Vec<GroupStore> =
         (1..=GROUPS).map(|id| log.open_group(id).expect("there")).collect();
-    let deadline = Instant::now() + Duration::from_secs(120);
+    let deadline = Instant::now() + Duration::from_mins(2);
     for round in (stores[0].reader().last_index()..).take_while(|_| Instant::now() < deadline) {
         for store in stores.iter_mut().filter(|store| store.reader().last_index() < round) {
             push(store, 100).expect("no fault");

@@ -94,7 +94,7 @@ fn start(disks: &[SimDisk; 3]) -> Outcome<Vec<Vec<NodeHandle<u64>>>> {
 #[test]
 fn nodes_that_share_a_log_lose_no_write_when_all_machines_lose_power() -> Outcome {
     let mut disks = [(); 3].map(|()| SimDisk::new());
-    let (mut counts, deadline) = ([0; GROUPS as usize], Instant::now() + Duration::from_secs(120));
+    let (mut counts, deadline) = ([0; GROUPS as usize], Instant::now() + Duration::from_mins(2));
     for _ in 0..3 {
         let groups = start(&disks)?;
         for turn in 0..50 {

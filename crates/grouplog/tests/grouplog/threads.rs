@@ -55,7 +55,7 @@ fn readers_and_writers_do_not_notice_sweeps() {
     let mut stores: Vec<_> =
         (1..=4).map(|group| log.create_group(group, 1).expect("new")).collect();
 
-    let (is_done, deadline) = (AtomicBool::new(false), Instant::now() + Duration::from_secs(120));
+    let (is_done, deadline) = (AtomicBool::new(false), Instant::now() + Duration::from_mins(2));
     thread::scope(|scope| {
         for store in &mut stores {
             let (group, reader, is_done) = (store.group(), store.reader(), &is_done);

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 /// How long a client's machine may acknowledge nothing. It outlasts ordinary outages, because an outage also swallows
 /// the reset: a client that only watches would never learn that it was disconnected.
-pub(crate) const SILENCE_LIMIT: Duration = Duration::from_secs(300);
+pub(crate) const SILENCE_LIMIT: Duration = Duration::from_mins(5);
 
 /// The probes of a closed window are up to two minutes apart, so silence alone proves nothing. One probe may be on its
 /// way, and one may be lost.
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     const LIMIT: Duration = Duration::from_millis(100);
-    const BOUND: Duration = Duration::from_secs(120);
+    const BOUND: Duration = Duration::from_mins(2);
 
     /// The server's and the client's end of a connection.
     fn connection() -> (TcpStream, TcpStream) {

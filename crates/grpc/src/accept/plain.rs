@@ -95,7 +95,7 @@ mod tests {
         let idle = sockopt::tcp_keepidle(&stream).expect("asks");
         let interval = sockopt::tcp_keepintvl(&stream).expect("asks");
         let probes = sockopt::tcp_keepcnt(&stream).expect("asks");
-        assert_eq!(idle + interval * probes, Duration::from_secs(300), "the manual's limit");
+        assert_eq!(idle + interval * probes, Duration::from_mins(5), "the manual's limit");
         #[cfg(target_os = "linux")]
         assert_eq!(sockopt::tcp_user_timeout(&stream), Ok(0), "it would end a client that pauses");
     }

@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 
 /// How often one kind of reason is logged.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The clients that were refused before their first request, by reason. Clones share the counts.
 #[derive(Clone, Debug, Default)]

@@ -1,7 +1,6 @@
 //! Sends a response of the routes on an HTTP/2 stream.
 
 use std::{
-    convert::Infallible,
     fmt,
     future::poll_fn,
     pin::{Pin, pin},
@@ -26,7 +25,7 @@ const HEAD_DELAY: Duration = Duration::from_millis(100);
 
 /// Sends `response` when it is ready. Drops it if the client cancels the request.
 pub(super) async fn respond_with(
-    response: impl Future<Output = Result<Response, Infallible>>,
+    response: impl Future<Output = Result<Response, !>>,
     mut respond: SendResponse<Bytes>,
     open: OpenStream,
 ) {

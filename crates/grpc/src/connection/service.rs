@@ -1,7 +1,6 @@
 //! Passes a request to the routes, and keeps the memory of its response reserved until that is sent.
 
 use std::{
-    convert::Infallible,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -70,7 +69,7 @@ pub fn route(
     mut app: Router,
     peer: &Peer,
     mut request: Request,
-) -> impl Future<Output = Result<Response, Infallible>> + use<> {
+) -> impl Future<Output = Result<Response, !>> + use<> {
     if !is_grpc(request.headers()) {
         merge_slashes(request.uri_mut());
     }
@@ -83,7 +82,7 @@ pub(super) async fn route_http1(
     mut app: Router,
     peer: Peer,
     mut request: Request,
-) -> Result<Response<Chunks>, Infallible> {
+) -> Result<Response<Chunks>, !> {
     merge_slashes(request.uri_mut());
     request.extensions_mut().insert(peer.clone());
     let response = hold_in_pieces(app.call(request).await?, usize::MAX);

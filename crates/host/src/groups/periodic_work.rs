@@ -51,7 +51,7 @@ impl<M: Machines> Groups<M> {
     /// The deadline after `timeout` on the host's clock. It is capped at a century, so that the `Instant` cannot
     /// overflow.
     pub(super) fn after(&self, timeout: Duration) -> Instant {
-        (self.engine.scheduler.clock)() + timeout.min(Duration::from_secs(100 * 365 * 24 * 3600))
+        (self.engine.scheduler.clock)() + timeout.min(Duration::from_hours(876_000))
     }
 
     /// Wakes the nodes whose deadline has come, and begins the host's own work that is due.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Read;
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -84,16 +85,6 @@ impl Link {
 }
 
 pub(super) type OutgoingSnapshot = (SnapshotEnvelope, Box<dyn Read + Send>, SnapshotDone);
-
-/// A guard that delays flushes, so that messages share bundles. Dropping any such guard flushes all messages.
-pub(crate) struct FlushDelay<'a>(&'a Links);
-
-impl Drop for FlushDelay<'_> {
-    fn drop(&mut self) {
-        self.0.flush_delays.fetch_sub(1, SeqCst);
-        self.0.flush();
-    }
-}
 
 impl Links {
     pub(crate) fn new(
@@ -260,9 +251,14 @@ impl Links {
         link.budget.fit_rate(link.backlog.lock().tick(now, totals, has_turns));
     }
 
-    pub(crate) fn delay_flush(&self) -> FlushDelay<'_> {
+    /// Returns a guard that delays flushes, so that messages share bundles. Dropping any such guard flushes all
+    /// messages.
+    pub(crate) fn delay_flush(&self) -> impl Drop {
         self.flush_delays.fetch_add(1, SeqCst);
-        FlushDelay(self)
+        DropGuard::new(self, |links| {
+            links.flush_delays.fetch_sub(1, SeqCst);
+            links.flush();
+        })
     }
 
     /// Adds a message to the open bundle. Call [`flush_unless_delayed`](Self::flush_unless_delayed) after the last one.

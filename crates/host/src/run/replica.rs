@@ -38,7 +38,7 @@ const WARM_UP: (usize, usize) = (192, 8);
 const BEHIND: usize = 32;
 
 /// A duration that exceeds any host's uptime, but not the deadline of a quiesced node.
-const NEVER: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
+const NEVER: Duration = Duration::from_hours(438_000);
 
 /// Decides whether a member accepts a snapshot with this descriptor.
 pub(crate) type AdmitSnapshot = Box<dyn Fn(Option<&[u8]>) -> bool + Send + Sync>;

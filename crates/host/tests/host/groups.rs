@@ -245,7 +245,7 @@ fn the_leader_of_a_group_is_replaced_when_its_host_stops() {
 fn followers_learn_of_commits_at_once_only_if_their_callers_wait() {
     let sites = Sites::new(3);
     let hosts = sites
-        .bootstrap(1..=1, |it| it.config(config().heartbeat_interval(Duration::from_secs(3600))));
+        .bootstrap(1..=1, |it| it.config(config().heartbeat_interval(Duration::from_hours(1))));
     let nodes: Vec<_> = hosts.iter().map(|host| host.group(1).expect("it runs")).collect();
     wait_until("all are connected", || {
         nodes[0].status().links.iter().all(|link| link.connected_ms.is_some())

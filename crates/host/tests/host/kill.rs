@@ -168,7 +168,7 @@ impl Run {
 
     fn answer(&mut self) -> (u64, String) {
         let (call, text) =
-            self.answers.1.recv_timeout(Duration::from_secs(120)).expect("the hosts answer");
+            self.answers.1.recv_timeout(Duration::from_mins(2)).expect("the hosts answer");
         self.waiting.remove(&call);
         (call, text)
     }
@@ -176,8 +176,7 @@ impl Run {
     /// Sends calls until every group has acknowledged `writes` more writes. Returns with calls still in flight.
     fn load(&mut self, writes: u32) {
         let mut missing: BTreeMap<u64, u32> = (1..=groups()).map(|group| (group, writes)).collect();
-        let (first, deadline) =
-            (self.calls.len() as u64, Instant::now() + Duration::from_secs(300));
+        let (first, deadline) = (self.calls.len() as u64, Instant::now() + Duration::from_mins(5));
         while !missing.is_empty() {
             assert!(Instant::now() < deadline, "these groups take no writes: {missing:?}");
             while self.waiting.len() < CALLERS {

@@ -18,7 +18,7 @@ pub(crate) use oarlock_ports::{wait_for, wait_until};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A fault or special behaviour of a group's state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

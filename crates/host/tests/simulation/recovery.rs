@@ -14,7 +14,7 @@ use crate::state::{KEYS, family_of};
 use crate::world::{ELECTION_TIMEOUT, STEP, World};
 
 /// How long the hosts may take after the last fault. Snapshots that failed often are repeated only after a pause.
-pub(crate) const RECOVERY: Duration = Duration::from_secs(180);
+pub(crate) const RECOVERY: Duration = Duration::from_mins(3);
 /// The operator looks at all groups once in this many steps.
 const ROUTINE_STEPS: u32 = 8;
 

@@ -83,7 +83,7 @@ impl Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            progress_interval: Duration::from_secs(600),
+            progress_interval: Duration::from_mins(10),
             fragment_bytes: 2 << 20,
             watches: 100_000,
             key_bytes: 64 << 20,

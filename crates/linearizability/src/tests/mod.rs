@@ -244,7 +244,7 @@ fn make_stale(history: &mut History) -> usize {
 #[test]
 fn long_histories_of_sixteen_clients_are_checked_in_time() {
     // The configurations limit the work, and the time only ends a hang.
-    let limits = Limits { time: Duration::from_secs(600), configurations: 30_000 };
+    let limits = Limits { time: Duration::from_mins(10), configurations: 30_000 };
     for (calls, keys, together, unanswered) in
         [(2000, 1, 1, 0), (2000, 1, 1, 10), (5000, 10, 1, 10), (5000, 8, 2, 10), (5000, 8, 4, 0)]
     {

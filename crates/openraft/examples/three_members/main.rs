@@ -120,7 +120,7 @@ impl Drop for Process {
 }
 
 fn wait_for<T>(what: &str, attempt: impl Fn() -> Option<T>) -> Result<T> {
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_mins(1);
     while Instant::now() < deadline {
         if let Some(result) = attempt() {
             return Ok(result);

@@ -263,7 +263,7 @@ fn no_second_snapshot_is_asked_for_while_one_is_written() {
         for _ in 0..2 {
             scope.spawn(|| storage.create_snapshot(2, b"two").expect("writes"));
         }
-        assert!(held.wait_for(1, Duration::from_secs(60)));
+        assert!(held.wait_for(1, Duration::from_mins(1)));
         assert!(!storage.needs_snapshot(2));
     });
 }

@@ -184,7 +184,7 @@ fn only_a_storage_that_is_not_simulated_maintains_itself() {
         [simulated.create(&dirs[0], 1), options.create(&dirs[1], 1)].map(|it| it.expect("creates"));
     let has_spare = |dir: &TempDir| dir.path().join("wal/00000003.wal").exists();
 
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_mins(1);
     while !has_spare(&dirs[1]) {
         assert!(Instant::now() < deadline, "no thread has prepared segments");
         std::thread::sleep(Duration::from_millis(10));

@@ -47,7 +47,7 @@ impl Observer for Roles {
 
 /// Three members, of which the first is observed. They have no ticks, which would wake the node threads.
 fn observed(config: Config) -> (TestCluster, Arc<Roles>) {
-    let mut cluster = TestCluster::new(3, config.heartbeat_interval(Duration::from_secs(60)));
+    let mut cluster = TestCluster::new(3, config.heartbeat_interval(Duration::from_mins(1)));
     let (id, roles) = (cluster.ids()[0], Arc::new(Roles::default()));
     cluster.stop(id);
     let (mut log, snapshots) = (cluster.nodes[&id].store.clone(), &cluster.nodes[&id].snapshots);

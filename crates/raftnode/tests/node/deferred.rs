@@ -9,7 +9,7 @@ use crate::virtual_time::{VirtualCluster, answer};
 
 /// Three members whose first tick comes after the test. Returns the cluster and its leader.
 fn without_ticks() -> (TestCluster, u64) {
-    let cluster = TestCluster::new(3, config().heartbeat_interval(Duration::from_secs(60)));
+    let cluster = TestCluster::new(3, config().heartbeat_interval(Duration::from_mins(1)));
     let leader = cluster.ids()[0];
     cluster.elect(leader);
     cluster.handle(leader).propose("first").wait().expect("committed");

@@ -14,7 +14,7 @@ use oarlock_raftnode::{NodeBuilder, NodeHandle};
 
 use crate::support::{Journal, WAIT_TIMEOUT, config, founders, wait_for};
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// The disk of member 1.
 #[derive(Default)]

@@ -85,7 +85,7 @@ impl World {
 
     /// Asks a question that the handler keeps, and waits until the timeout has reached its limit.
     fn back_off(&mut self) -> Call {
-        let deadline = self.cluster.now() + Duration::from_secs(3600);
+        let deadline = self.cluster.now() + Duration::from_hours(1);
         let call = self.node(ASKER).ask_leader_by("slow", deadline);
         self.run(8000);
         call

@@ -33,7 +33,7 @@ pub(crate) const WAIT_TIMEOUT: Duration =
     Duration::from_secs(if option_env!("OARLOCK_PLANTED").is_some() { 5 } else { 20 });
 
 /// A timeout that no test waits for.
-pub(crate) const HOUR: Duration = Duration::from_secs(3600);
+pub(crate) const HOUR: Duration = Duration::from_hours(1);
 
 /// Everything that was applied, in order.
 #[derive(Clone, Debug, Default)]

@@ -16,7 +16,7 @@ use crate::exit::{Failure, Kind};
 
 /// How long a founder or a restored member waits while the machines of an old cluster are replaced one by one, and a
 /// repair for a majority.
-const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// What the flags ask for. With existing data, the `--initial-*` flags are ignored, as in etcd.
 pub(crate) fn of(config: &Config) -> Intent {

@@ -36,7 +36,7 @@ pub(crate) async fn warn_of_unknown(
     }
 
     let is_applied =
-        node.until_applied(node.vitals().commit, Duration::from_secs(600)).await.is_ok();
+        node.until_applied(node.vitals().commit, Duration::from_mins(10)).await.is_ok();
     let cluster = node.cluster();
     let unknown = unknown(&moved, &cluster);
     if !is_applied || unknown.is_empty() {

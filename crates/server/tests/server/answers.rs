@@ -131,7 +131,7 @@ fn members_that_nobody_asked_build_no_answers() {
     let Some(_) = require("/proc/self/status") else { return };
     scenario("answers of a write", |scratch| {
         let mut cluster = Cluster::start(scratch, 3)?;
-        let client = cluster.members[0].impatient_client(Duration::from_secs(300))?; // 36 MB, unoptimized
+        let client = cluster.members[0].impatient_client(Duration::from_mins(5))?; // 36 MB, unoptimized
 
         let op = |request| RequestOp { request: Some(request) };
         let put = |key: String, bytes| {

@@ -17,7 +17,7 @@ use prost::Message;
 use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
 use tonic::Code;
 
-const BOUND: Duration = Duration::from_secs(60);
+const BOUND: Duration = Duration::from_mins(1);
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const PUT: &str = "/etcdserverpb.KV/Put";
 const TXN: &str = "/etcdserverpb.KV/Txn";

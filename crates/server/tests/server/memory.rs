@@ -107,7 +107,7 @@ fn a_member_that_is_never_idle_gives_memory_back() {
         }
         client.compact(client.put("busy", "")?)?;
 
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_mins(1);
         while held(&mut member)? > full / 2.0 {
             assert!(Instant::now() < deadline, "{} of {full} bytes stay", held(&mut member)?);
             client.put("busy", "")?;
@@ -132,7 +132,7 @@ fn a_member_gives_memory_back_while_threads_come_and_go() {
         for number in 0..6 * ROUNDS {
             client.put(&format!("k{number}"), &value)?;
         }
-        let (full, bound) = (held(&mut member)?, Duration::from_secs(60));
+        let (full, bound) = (held(&mut member)?, Duration::from_mins(1));
         for round in 0..ROUNDS {
             for _ in 0..600 {
                 let mut probe = TcpStream::connect(("127.0.0.1", member.flags.peer_port))?;
@@ -167,7 +167,7 @@ fn the_heap_is_trimmed_only_after_memory_was_freed() {
             client.put(&format!("k{number}"), &value)?;
         }
 
-        let (process, bound) = (member.process()?, Duration::from_secs(60));
+        let (process, bound) = (member.process()?, Duration::from_mins(1));
         let trims = || process.log_text().matches("trimmed the heap").count();
         let settled = oarlock_tests::eventually("the end of the trims", bound, || {
             let before = trims();
@@ -201,14 +201,14 @@ fn the_thread_that_applies_commands_has_allocated_the_restored_values() {
         for number in 0..VALUES {
             client.put(&format!("k{number}"), &"v".repeat(VALUE_BYTES))?;
         }
-        oarlock_tests::eventually("a snapshot", Duration::from_secs(60), || {
+        oarlock_tests::eventually("a snapshot", Duration::from_mins(1), || {
             client.put("more", "").ok()?;
             fs::read_dir(&snapshots).ok()?.flatten().find(|file| {
                 file.path().extension().is_some_and(|it| it == "snap")
                     && file.metadata().is_ok_and(|it| it.len() > (VALUES * VALUE_BYTES) as u64)
             })
         })?;
-        member.stop(Duration::from_secs(60))?;
+        member.stop(Duration::from_mins(1))?;
         member.start()?;
         member.client()?.put("more", "")?;
 

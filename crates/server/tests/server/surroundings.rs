@@ -15,7 +15,7 @@ use oarlock_tests::{
 use crate::sysexits::EX_IOERR;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_oarlock");
-const BOUND: Duration = Duration::from_secs(60);
+const BOUND: Duration = Duration::from_mins(1);
 
 /// Builds `surroundings.c`, which says what it does.
 fn build_library(compiler: &Path, scratch: &Scratch) -> Outcome<PathBuf> {

@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Command, time::Duration};
 use oarlock_tests::{Cluster, Flags, Outcome, Process, etcdctl, require, scenario};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_oarlock");
-const BOUND: Duration = Duration::from_secs(60);
+const BOUND: Duration = Duration::from_mins(1);
 const ERASE_LINE: &str = "\r\x1b[2K";
 
 /// Starts `oarlock` in `dir` with the words of `line`, on a terminal that util-linux's `script` provides.

@@ -25,7 +25,7 @@ mod users;
 mod warnings;
 
 const BOUND: Duration = Duration::from_secs(20);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// A CA, and the files of one scenario.
 struct Certificates {

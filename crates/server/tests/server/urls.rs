@@ -9,7 +9,7 @@ use crate::sysexits::{EX_CONFIG, EX_TEMPFAIL};
 #[cfg(target_os = "linux")]
 mod wildcard;
 
-const BOUND: Duration = Duration::from_secs(60);
+const BOUND: Duration = Duration::from_mins(1);
 const READY: &str = "ready to serve client requests";
 const MOVED: &str = "the peer URL in force";
 

@@ -7,7 +7,7 @@ use oarlock_wal::{Content, Options};
 
 use crate::sysexits::EX_DATAERR;
 
-const BOUND: Duration = Duration::from_secs(60);
+const BOUND: Duration = Duration::from_mins(1);
 const KEYS: usize = 60;
 /// The offset of a segment's first sector with frames. It holds the metadata and the vote of a new member.
 const FRAMES_START: u64 = 12_288;

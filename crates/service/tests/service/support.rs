@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 /// Far more than anything takes, also on an overloaded machine.
-pub(crate) const BOUND: Duration = Duration::from_secs(60);
+pub(crate) const BOUND: Duration = Duration::from_mins(1);
 
 /// Counts how often each number was proposed, and answers with the count of all.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -13,7 +13,7 @@ use rcgen::{
 };
 
 /// A day, by which clocks may differ.
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 /// Why a certificate could not be made: a host is neither a name nor an address, or the system has no random numbers.
 #[derive(Debug, thiserror::Error)]

@@ -19,7 +19,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a connection waits for another one that reads the files. A disk that hangs must not hold up all of them.
 const RELOAD_WAIT: Duration = Duration::from_millis(500);
 /// How often a warning about unusable files is logged.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Certificates in use. Clones share them.
 ///

@@ -9,7 +9,7 @@ use super::Certificate;
 /// An end is near in the last fifth of a life, since tools renew after two thirds.
 const LAST_PART: u32 = 5;
 /// The longest time for which an end counts as near.
-const LONGEST_NOTICE: Duration = Duration::from_secs(30 * 24 * 3600);
+const LONGEST_NOTICE: Duration = Duration::from_hours(720);
 
 /// What a certificate is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,8 +93,8 @@ mod tests {
     use super::*;
     use crate::{Authority, Request, Tls, TlsOptions};
 
-    const HOUR: Duration = Duration::from_secs(3600);
-    const DAY: Duration = Duration::from_secs(24 * 3600);
+    const HOUR: Duration = Duration::from_hours(1);
+    const DAY: Duration = Duration::from_hours(24);
 
     /// The validities of a side that shows `own`, and trusts the certificates in `trusted`.
     fn validities(own: &crate::Issued, trusted: &[&str]) -> Vec<Validity> {

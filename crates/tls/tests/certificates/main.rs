@@ -118,7 +118,7 @@ fn two_sides_with_certificates_of_one_ca_connect() {
 fn whoever_is_refused_is_refused_by_name() {
     let setup = Setup::new();
     let now = SystemTime::now();
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let local = || Request::new(["localhost"]);
     let stranger = Authority::new("another CA").expect("made");
     let revoked = setup.authority.issue(&local()).expect("issued");

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-const INTERVAL: Duration = Duration::from_secs(60);
+const INTERVAL: Duration = Duration::from_mins(1);
 /// The limit of different lines that are remembered. Beyond it, new ones are not logged.
 const MAX_ENTRIES: usize = 1024;
 

@@ -1,5 +1,6 @@
 //! The queue and the connections of one lane, shared by the threads that fill it and those that send.
 
+use std::mem::DropGuard;
 use std::net::Shutdown;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -164,9 +165,12 @@ impl Mailbox {
     }
 
     /// Lets callers write to a connection until the guard is dropped.
-    pub(super) fn open(&self, output: Output) -> Opened<'_> {
+    pub(super) fn open(&self, output: Output) -> impl Drop {
         *self.output.lock() = Some(output);
-        Opened(self)
+        DropGuard::new(self, |mailbox| {
+            *mailbox.output.lock() = None;
+            mailbox.state.lock().has_unsent = false;
+        })
     }
 
     /// The sending half of the connection in use.
@@ -344,15 +348,5 @@ impl Mailbox {
     fn wake(&self) {
         self.sender.notify_one();
         self.dialler.notify_one();
-    }
-}
-
-/// A connection that callers may write to, until this is dropped.
-pub(super) struct Opened<'a>(&'a Mailbox);
-
-impl Drop for Opened<'_> {
-    fn drop(&mut self) {
-        *self.0.output.lock() = None;
-        self.0.state.lock().has_unsent = false;
     }
 }

@@ -37,7 +37,7 @@ impl Default for TcpOptions {
             handshake_timeout: Duration::from_secs(5),
             idle_timeout: Duration::from_secs(5),
             write_timeout: Duration::from_secs(5),
-            snapshot_timeout: Duration::from_secs(120),
+            snapshot_timeout: Duration::from_mins(2),
             snapshot_grace: Duration::from_secs(10),
             concurrent_snapshots: false,
             snapshot_bandwidth: None,
@@ -116,7 +116,7 @@ impl TcpOptions {
     /// [`snapshot_timeout`](Self::snapshot_timeout) well above this.
     #[must_use]
     pub fn snapshot_grace(mut self, time: Duration) -> Self {
-        self.snapshot_grace = time.min(Duration::from_secs(3600));
+        self.snapshot_grace = time.min(Duration::from_hours(1));
         self
     }
 

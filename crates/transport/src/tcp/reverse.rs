@@ -206,7 +206,7 @@ mod tests {
     fn each_kind_is_opened_at_most_once_in_a_pause() {
         let reverse_dials = ReverseDialLimiter::default();
         let [message, append, _] = Purpose::REVERSE;
-        let long = Duration::from_secs(3600);
+        let long = Duration::from_hours(1);
         assert!(reverse_dials.begin(message, long));
         assert!(reverse_dials.begin(append, long));
         assert!(!reverse_dials.begin(message, long), "it was opened a moment ago");

@@ -24,7 +24,7 @@ use crate::common::{
 fn member(id: u64) -> (TcpTransport, Arc<Recorder>) {
     let options = TcpOptions::new()
         .backoff(Duration::from_millis(5), Duration::from_millis(20))
-        .idle_timeout(Duration::from_secs(60));
+        .idle_timeout(Duration::from_mins(1));
     tcp_member(id, options)
 }
 

@@ -17,7 +17,7 @@ use crate::common::proxy::{Proxy, Way};
 use crate::common::{NOWHERE, Outcome, Recorder, tcp_member, url, wait_until};
 
 /// Longer than any test waits. A test with such timeouts passes only if nothing waits for them.
-const NEVER: Duration = Duration::from_secs(600);
+const NEVER: Duration = Duration::from_mins(10);
 
 fn options() -> TcpOptions {
     TcpOptions::new()

@@ -86,7 +86,7 @@ fn a_peer_goes_on_dialling_while_it_is_served_over_reverse_connections() {
 /// A member that dials is running, so it is dialled at once, and needs no reverse connection.
 #[test]
 fn a_member_that_comes_back_is_dialled_as_soon_as_it_dials() {
-    let options = || TcpOptions::new().backoff(Duration::from_secs(60), Duration::from_secs(60));
+    let options = || TcpOptions::new().backoff(Duration::from_mins(1), Duration::from_mins(1));
     let start = |id: u64, listener: TcpListener| {
         let transport = TcpTransport::new(Identity::new(id, CLUSTER), vec![listener], options());
         let transport = transport.expect("usable");
@@ -126,7 +126,7 @@ fn a_member_that_was_busy_is_dialled_as_soon_as_it_dials() {
 /// An old copy learns from its leader's hello that it has lost entries. It must not have the time to vote first (M1).
 #[test]
 fn a_rejected_member_is_dialled_back_once() {
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let options = || TcpOptions::new().backoff(hour, hour);
     let ((one, first), port) = (tcp_member(1, options()), ReservedPort::new());
     one.add_peer(2, &[format!("http://{}", port.address)]).expect("a good url");

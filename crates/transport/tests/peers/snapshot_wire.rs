@@ -32,7 +32,7 @@ fn start_payload() -> Vec<u8> {
 
 /// Without signs of life, so that the tests know each frame.
 fn options() -> TcpOptions {
-    TcpOptions::new().idle_timeout(Duration::from_secs(600))
+    TcpOptions::new().idle_timeout(Duration::from_mins(10))
 }
 
 /// The other tests of this file show that the transport writes and reads the frames that `frame` makes of these values.

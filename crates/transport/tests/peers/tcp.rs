@@ -274,7 +274,7 @@ fn what_cannot_be_queued_is_dropped_counted_and_reported() {
             .queue(4, 0)
             .max_frame(64 << 10)
             .max_payloads(8)
-            .handshake_timeout(Duration::from_secs(60)),
+            .handshake_timeout(Duration::from_mins(1)),
     );
     one.send(vec![
         envelope(9, Lane::Message, "nobody"),

@@ -214,7 +214,7 @@ fn without_a_good_certificate_there_is_no_connection() {
     let (one, _) = member(1, ca.options(host(1)));
     let stranger = TestCa::new();
     let now = std::time::SystemTime::now();
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let expired = Request::new([host(2)]).valid(now - 2 * hour, now - hour);
 
     for (label, tls) in [
@@ -427,7 +427,7 @@ fn unfinished_handshakes_hold_up_nobody() {
 #[test]
 fn a_handshake_that_is_too_long_ends_at_once() {
     let ca = TestCa::new();
-    let timeout = Duration::from_secs(60);
+    let timeout = Duration::from_mins(1);
     let (one, _) = member(1, ca.options(host(1)).handshake_timeout(timeout));
     let mut raw = Raw::connect(one.local_addrs()[0]);
     // A hello (1) of 60000 bytes.

@@ -55,9 +55,7 @@ fn a_roll_wakes_the_maintainer() {
     inner.wakeup.wait(&mut seen, Duration::ZERO);
     // This thread waits beside the maintainer, and has no regular check.
     let (sender, woken) = std::sync::mpsc::channel();
-    std::thread::spawn(move || {
-        sender.send(inner.wakeup.wait(&mut seen, Duration::from_secs(3600)))
-    });
+    std::thread::spawn(move || sender.send(inner.wakeup.wait(&mut seen, Duration::from_hours(1))));
     assert!(woken.recv_timeout(IDLE_CHECK_PERIOD).is_err(), "woken without a roll");
     append(&log, 1, 6);
     assert_eq!(log.stats().rolls, 1);
@@ -72,7 +70,7 @@ fn a_long_release_is_finished_by_the_maintainer_the_next_release_or_the_close() 
     limit_releases(&log);
     append(&log, 1, 50);
     release_all(&log);
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_mins(1);
     while waiting(&log) > 0 {
         assert!(Instant::now() < deadline, "the maintainer does not remove the files");
         std::thread::sleep(IDLE_CHECK_PERIOD);

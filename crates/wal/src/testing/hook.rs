@@ -1,5 +1,6 @@
 //! Stops a thread between a disk operation's effect and its return, where races between threads hide.
 
+use std::mem::DropGuard;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 use std::{fmt, thread};
@@ -94,19 +95,11 @@ impl SimDisk {
                 Some(op)
             });
 
-            let unhook = Unhook(self);
+            // Also after a panic, so that no thread waits for the hook.
+            let unhook = DropGuard::new(self, |disk| disk.machine().hook = None);
             first();
             drop(unhook);
             other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
-    }
-}
-
-/// Removes the hook, also after a panic, so that no thread waits for it.
-struct Unhook<'a>(&'a SimDisk);
-
-impl Drop for Unhook<'_> {
-    fn drop(&mut self) {
-        self.0.machine().hook = None;
     }
 }

@@ -15,7 +15,7 @@ use crate::util::{DIR, append, options, reopen, sized_entries};
 const COVERED: u64 = 7;
 /// This entry is written, and those before it are durable.
 const WRITTEN: u64 = 13;
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Call {

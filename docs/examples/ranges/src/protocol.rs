@@ -17,7 +17,7 @@ pub const MAX_LINE: usize = 64 << 10;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a connection may be silent.
-const IO_TIMEOUT: Duration = Duration::from_secs(60);
+const IO_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub struct Connection(BufReader<TcpStream>);
 

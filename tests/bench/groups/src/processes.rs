@@ -15,7 +15,7 @@ use crate::{callers::HOSTS, hosts::urls};
 /// The run ends before the hosts together take more bytes of memory.
 const MAX_MEMORY: u64 = 16_000_000_000;
 /// How long a step may take, such as the creation of 100,000 groups.
-const STEP_TIMEOUT: Duration = Duration::from_secs(600);
+const STEP_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// What a process holds.
 #[derive(Clone, Copy, Default)]

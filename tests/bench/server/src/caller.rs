@@ -24,7 +24,7 @@ use crate::watcher::Watcher;
 /// The keys in a page of a list, as in Kubernetes.
 const PAGE: i64 = 500;
 /// How long a turn may overrun, with all its events.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The put of an object of Kubernetes. The lengths are spread evenly from 2 to 20 KiB.
 pub(crate) fn object(number: u64) -> PutRequest {

@@ -23,7 +23,7 @@ const KEYS_A_TXN: u64 = 100;
 /// Connections that fill a server.
 const FILLERS: u64 = 8;
 /// No call takes longer than this, not even etcd's compaction of a large state on a busy machine.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(10);
 
 static RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| Runtime::new().expect("threads for the client can be started"));

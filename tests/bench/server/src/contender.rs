@@ -18,7 +18,7 @@ pub(crate) const ETCD: &str = "etcd";
 pub(crate) const OURS: &str = "oarlock";
 
 /// How long a server may take to start or to stop.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Flags that mean the same to all: room for a million revisions, and a snapshot every 10,000 entries.
 const FLAGS: [&str; 2] = ["--quota-backend-bytes=8589934592", "--snapshot-count=10000"];

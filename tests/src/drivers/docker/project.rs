@@ -10,8 +10,8 @@ use std::time::Duration;
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const IMAGE: &str = "localhost/oarlock:local";
 const PORTS: [&str; 3] = ["127.0.0.1:12379", "127.0.0.1:22379", "127.0.0.1:32379"];
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
-const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(5);
+const BUILD_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// The project's image, containers, networks and volumes are removed on drop.
 pub(super) struct Project {

@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// How long `psql` may take for one statement, and PostgreSQL to quit.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The directory of the databases. It is deleted on drop, also after a failure: their output is in the test's logs.
 ///

@@ -14,7 +14,7 @@ mod hosts;
 mod servers;
 mod services;
 
-const BOUND: Duration = Duration::from_secs(60);
+const BOUND: Duration = Duration::from_mins(1);
 /// How long one write or read may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 

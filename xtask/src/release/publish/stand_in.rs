@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 pub(super) const TOKEN: &str = "made-up";
 
 /// The clock starts at Thu, 12 Dec 2024 14:00:00 GMT.
-const START: Duration = Duration::from_secs(1_734_012_000);
+const START: Duration = Duration::from_hours(481_670);
 
 /// What the registry does with the uploads of one crate. Minutes count from the start of the clock.
 #[derive(Clone, Copy)]

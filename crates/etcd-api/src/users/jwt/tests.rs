@@ -1,7 +1,7 @@
 use super::*;
 use crate::users::tokens::unix_time;
 
-const TTL: Duration = Duration::from_secs(300);
+const TTL: Duration = Duration::from_mins(5);
 
 fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/jwt").join(name)

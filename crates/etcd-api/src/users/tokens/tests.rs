@@ -5,7 +5,7 @@ use super::*;
 use crate::users::load_jwt;
 
 const TOKEN: &[u8] = b"token";
-const TTL: Duration = Duration::from_secs(300);
+const TTL: Duration = Duration::from_mins(5);
 const SECOND: Duration = Duration::from_secs(1);
 
 fn add(user: &str) -> Change {

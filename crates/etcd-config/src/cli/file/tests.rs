@@ -43,7 +43,7 @@ fn a_file_is_read_as_editors_save_it() {
         let Parsed { cli, warnings, .. } = beside(&bytes, "", &[]).expect(&shown);
         let flags = cli.serve;
         let read = (&*flags.name, flags.pre_vote, flags.snapshot_count, flags.corrupt_check_time);
-        assert_eq!(read, ("m\u{fc}", false, 1000, Duration::from_secs(3600)), "{shown}");
+        assert_eq!(read, ("m\u{fc}", false, 1000, Duration::from_hours(1)), "{shown}");
         assert_eq!(warnings, [""; 0], "{shown}");
     }
 }

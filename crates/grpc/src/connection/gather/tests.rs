@@ -1,7 +1,6 @@
 //! Whole HTTP/2 connections over sockets in memory, in virtual time.
 
 use std::{
-    convert::Infallible,
     pin::pin,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     task::Waker,
@@ -40,7 +39,7 @@ use crate::{
 };
 
 /// Virtual time, which passes only while all tasks wait.
-const BOUND: Duration = Duration::from_secs(600);
+const BOUND: Duration = Duration::from_mins(10);
 const MIB: usize = 1 << 20;
 /// The largest window of HTTP/2, with which only the socket holds an answer back.
 const WIDE_WINDOW: u32 = i32::MAX as u32;
@@ -318,7 +317,7 @@ async fn a_lone_short_answer_takes_no_buffer() {
 async fn a_frame_in_every_poll_keeps_no_earlier_one_waiting() {
     const FRAME: usize = 300;
     let (frames, queued) = mpsc::unbounded_channel::<Vec<u8>>();
-    let body = Body::from_stream(UnboundedReceiverStream::new(queued).map(Ok::<_, Infallible>));
+    let body = Body::from_stream(UnboundedReceiverStream::new(queued).map(Ok::<_, !>));
     let body = Arc::new(Mutex::new(Some(body)));
     let stream = get(async move || body.lock().take().expect("one request"));
     let server = Server { app: Router::new().route("/stream", stream), ..Server::with_buffers(1) };

@@ -292,7 +292,7 @@ fn run(seed: u64, level: Level, commands: usize, clients: usize, watches: usize)
                     let ask = RequestUnion::ProgressRequest(WatchProgressRequest {});
                     client.stream.receive(&ask.into());
                 }
-                4 => client.now += Duration::from_secs(600),
+                4 => client.now += Duration::from_mins(10),
                 _ => responses += usize::from(client.read(&members, &cluster)),
             }
         }

@@ -18,7 +18,7 @@ use openraft_0_9::{BasicNode, Config, Raft, RaftNetwork, RaftNetworkFactory, Ser
 use super::{LogStore, StateMachine, Types};
 
 const NODE_ID: u64 = 1;
-const ELECTION_LIMIT: Duration = Duration::from_secs(60);
+const ELECTION_LIMIT: Duration = Duration::from_mins(1);
 
 /// A running member: [`start`](Self::start) it, let it [`lead`](Self::lead), use `raft`, and [`stop`](Self::stop) it.
 pub(super) struct Node {

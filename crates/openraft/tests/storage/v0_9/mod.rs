@@ -27,7 +27,7 @@ use machine::{StateMachine, Types};
 /// The node id of the leader that proposed the entries of the tests.
 const LEADER: u64 = 2;
 /// The longest wait for an event that must happen.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// An empty state machine, whose own snapshots end with it.
 fn empty() -> TestResult<StateMachine> {

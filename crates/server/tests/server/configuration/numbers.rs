@@ -8,7 +8,7 @@ use super::{oarlock, printed, run};
 use crate::sysexits::EX_USAGE;
 
 /// The slowest timeouts need several ticks of 10 s.
-const START_BOUND: Duration = Duration::from_secs(120);
+const START_BOUND: Duration = Duration::from_mins(2);
 
 const U64_MAX: &str = "18446744073709551615";
 const I64_MAX: &str = "9223372036854775807";

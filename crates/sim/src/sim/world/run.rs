@@ -11,7 +11,7 @@ use crate::sim::report::{Failure, Outcome, panics};
 use crate::sim::workload::Setup;
 
 /// The simulated time after the last fault within which every member writes again: 60 election timeouts.
-pub const HEALS_WITHIN: Duration = Duration::from_secs(60);
+pub const HEALS_WITHIN: Duration = Duration::from_mins(1);
 
 /// Runs one case. Returns the last `lines` lines of the trace, and the result.
 pub(crate) fn run<M: StateMachine>(

@@ -1,6 +1,5 @@
 //! Stands in for TLS where this crate is built without it. No value of these types exists.
 
-use std::convert::Infallible;
 use std::io::{self, IoSlice};
 use std::marker::PhantomData;
 use std::net::TcpStream;
@@ -9,9 +8,9 @@ use std::time::Instant;
 use super::{Sent, TlsFailure};
 
 #[derive(Debug)]
-pub(in super::super) struct Secure(Infallible);
+pub(in super::super) struct Secure(!);
 
-pub(in super::super) struct Side<'a>(Infallible, PhantomData<&'a ()>);
+pub(in super::super) struct Side<'a>(!, PhantomData<&'a ()>);
 
 impl Secure {
     pub(in super::super) const fn new(side: Side<'_>) -> Result<Self, TlsFailure> {

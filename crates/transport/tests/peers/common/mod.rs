@@ -31,7 +31,7 @@ pub(crate) const BOUND: Duration =
 pub(crate) const STRANGER: u64 = 77;
 
 /// A timeout that no test waits for.
-pub(crate) const HOUR: Duration = Duration::from_secs(3600);
+pub(crate) const HOUR: Duration = Duration::from_hours(1);
 
 /// Options with which no timeout ends a connection during a test.
 pub(crate) fn without_timeouts(options: TcpOptions) -> TcpOptions {

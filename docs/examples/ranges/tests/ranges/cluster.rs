@@ -16,7 +16,7 @@ use crate::Result;
 
 /// Repeats `check` until it succeeds. After a minute, it returns the last error.
 pub fn eventually<T>(mut check: impl FnMut() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_mins(1);
     loop {
         match check() {
             Err(_) if Instant::now() < deadline => thread::sleep(Duration::from_millis(50)),

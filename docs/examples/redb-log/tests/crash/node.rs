@@ -16,7 +16,7 @@ use crate::disk::Disk;
 
 const STARTS: u32 = 4;
 const ENTRIES_PER_SNAPSHOT: u64 = 10;
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[test]
 fn acknowledged_lines_survive_compaction_and_power_cuts() -> Result<(), Box<dyn Error>> {

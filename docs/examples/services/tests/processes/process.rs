@@ -13,7 +13,7 @@ use tokio::net::TcpSocket;
 use crate::client::{receive, send};
 
 /// Only a failing test waits this long.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[track_caller]
 pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {

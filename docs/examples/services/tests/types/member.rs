@@ -12,7 +12,7 @@ pub const ARGUMENTS: &str = "TYPES_MEMBER";
 /// Begins each answer of a member, since the test harness prints too.
 pub const ANSWER: &str = "answer: ";
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
 

@@ -11,7 +11,7 @@ use connection::Connection;
 use mio::{Events, Interest, Poll, Token};
 
 /// No call takes longer than this.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Clients that share connections evenly. Each one waits for its answer before it calls again.
 pub(crate) struct LightClients {

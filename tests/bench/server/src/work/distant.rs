@@ -20,7 +20,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(40);
 /// The calls of each client in one turn.
 const CALLS: usize = 3;
 /// A turn that takes longer has lost an answer or an event.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 const ONE_KEY: Data = Data { keys: 1, ..TINY };
 
 #[derive(Clone, Copy)]

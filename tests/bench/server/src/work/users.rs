@@ -31,7 +31,7 @@ const TURN: Duration = Duration::from_millis(200);
 const FLOODED_TURN: Duration = Duration::from_secs(1);
 /// Time for a flood to fill the server's queue, and for its last hashes to end.
 const SETTLING: Duration = Duration::from_millis(200);
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 const NONE: &str = "no users";
 const SIMPLE: &str = "simple";

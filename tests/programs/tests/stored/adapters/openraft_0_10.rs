@@ -107,7 +107,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 struct NoPeers;
 

@@ -43,7 +43,7 @@ const LIMITS: RequestLimits = RequestLimits {
     quota_bytes: None,
     strict_reconfig_check: true,
     members_use_tls: false,
-    watch_progress_interval: Duration::from_secs(600),
+    watch_progress_interval: Duration::from_mins(10),
     min_lease_ttl_secs: 1,
     request_timeout: WAIT_TIMEOUT,
 };
