@@ -22,13 +22,14 @@ jobs:
     env:
       OARLOCK_REQUIRE: all # a test that cannot find its tool fails here; on a developer's machine it is counted
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: dtolnay/rust-toolchain@1.100.1
         with:
           components: rustfmt, clippy
       - uses: Swatinem/rust-cache@v2
       - uses: taiki-e/install-action@cargo-deny
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
+      - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0 # some tests make namespaces
       - run: .ci/run
       - name: the tests that need root
         run: |
@@ -42,12 +43,13 @@ jobs:
     env:
       OARLOCK_REQUIRE: all
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: dtolnay/rust-toolchain@1.100.1
         with:
           components: rustfmt, clippy
       - uses: Swatinem/rust-cache@v2
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
+      - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0 # some tests make namespaces
       - run: cargo xtask test --all
 
   matrix:
@@ -57,12 +59,13 @@ jobs:
     env:
       OARLOCK_REQUIRE: all
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: dtolnay/rust-toolchain@1.100.1
         with:
           components: clippy
       - uses: Swatinem/rust-cache@v2
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
+      - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0 # some tests make namespaces
       - run: cargo xtask prove matrix
 
   shown:
@@ -72,12 +75,13 @@ jobs:
     env:
       OARLOCK_REQUIRE: all
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the release's examples and pages
       - uses: dtolnay/rust-toolchain@1.100.1
       - uses: Swatinem/rust-cache@v2
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
+      - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0 # some tests make namespaces
       - run: cargo xtask prove shown
 
   book:
@@ -85,10 +89,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: taiki-e/install-action@v2
         with:
-          tool: mdbook@0.5.2
+          tool: mdbook@0.5.4
       - run: mdbook build docs
 
   packages:
@@ -96,7 +100,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: dtolnay/rust-toolchain@1.100.1
       - uses: Swatinem/rust-cache@v2
       - run: cargo xtask release --dry-run
@@ -107,7 +111,7 @@ jobs:
     timeout-minutes: 60
     # As a newcomer does it: without packages, variables or further loopback addresses.
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: dtolnay/rust-toolchain@1.100.1
       - name: cargo run, a put, and cargo xtask test beside that server
         shell: zsh -e {0}

@@ -22,13 +22,13 @@ jobs:
           - { members: 1, rounds: 200 }
           - { members: 3, rounds: 100 }
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: dtolnay/rust-toolchain@1.100.1
       - uses: Swatinem/rust-cache@v2
       # The seed of the day is printed; `cargo xtask prove crashes --seed S` repeats the choices it makes.
       - run: cargo xtask prove crashes --members ${{ matrix.members }} --rounds ${{ matrix.rounds }} --seed "$(date +%Y%m%d)"
       - if: failure()
-        uses: actions/upload-artifact@v6
+        uses: actions/upload-artifact@v7
         with:
           name: crash-${{ matrix.members }}
           path: target/oarlock-tests/
@@ -44,12 +44,13 @@ jobs:
       matrix:
         part: [planted, upgrade, features, long, delays, schedules, mistakes, hosts, states, disks, programs, requests, soak, etcd, backups, procedures, patroni, docker, kubernetes, prometheus]
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # `upgrade` builds the latest release
       - uses: dtolnay/rust-toolchain@1.100.1
       - uses: Swatinem/rust-cache@v2
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
+      - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0 # some tests make namespaces
       - if: matrix.part == 'etcd' || matrix.part == 'procedures'
         name: etcd 3.5.30 (with Ubuntu's older one, the comparisons of users and of procedures are skipped)
         working-directory: ${{ runner.temp }}
@@ -83,11 +84,11 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: dtolnay/rust-toolchain@1.100.1
       - run: cargo xtask fuzz --seconds 300
       - if: failure()
-        uses: actions/upload-artifact@v6
+        uses: actions/upload-artifact@v7
         with:
           name: fuzz
           path: tests/fuzz/artifacts/
@@ -97,16 +98,17 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: dtolnay/rust-toolchain@1.100.1
       - run: sudo apt-get update && cut -d ' ' -f 1 .ci/packages | xargs sudo apt-get install --yes
+      - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0 # some tests make namespaces
       - run: cargo check --locked --workspace --manifest-path tests/bench/Cargo.toml
 
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: taiki-e/install-action@cargo-deny
       - run: cargo deny --workspace check
 
@@ -115,7 +117,8 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: dtolnay/rust-toolchain@stable
+      - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0 # some tests make namespaces
       - run: cargo update
       - run: cargo test --workspace --no-fail-fast
