@@ -2,6 +2,7 @@
 //! except for the breaks in `tests/shown`. The README there has the rules.
 
 mod api;
+mod comments;
 mod metrics;
 mod pages;
 mod patches;
@@ -151,8 +152,9 @@ fn with_examples_of(released: &Originals, mut files: Originals) -> Originals {
     files
 }
 
-/// The text of each `lib.rs` below `root`, with the pages appended that the same file of the release includes. They are
-/// tested even if today's crate does not include them. The package in `tests` has the guides and the front page.
+/// The text of each `lib.rs` below `root`, with the pages appended that the same file of the release includes, and
+/// the examples in the release's doc comments. They are tested even if today's crate does not have them. The package in
+/// `tests` has the guides and the front page.
 fn with_doctests_of(
     released: &Originals,
     root: &Path,
@@ -172,6 +174,18 @@ fn with_doctests_of(
             edited.insert(file, text);
         }
     }
+
+    // The API docs show the items of internal crates too, so every crate counts.
+    for (file, original) in released {
+        let Some((lib, name)) = comments::place_of(file) else { continue };
+        let examples = comments::examples(&read(original)?);
+        if examples.is_empty() || !root.join(&lib).exists() {
+            continue;
+        }
+        let today = read(&root.join(&lib))?;
+        *edited.entry(lib).or_insert(today) +=
+            &format!("#[cfg(doctest)]\n#[doc = {examples:?}]\nstruct {DOCTEST}_{name};\n");
+    }
     Ok(edited)
 }
 
@@ -185,7 +199,7 @@ fn run_programs(workspace: &Workspace, released: &Originals, steps: &mut Steps) 
     steps.run_side_by_side(&examples);
 
     let doctests = ["test", "--workspace", "--doc", "--no-fail-fast", "--", DOCTEST];
-    steps.run("doctests of the pages", workspace.cargo().args(doctests));
+    steps.run("doctests of the pages and the API docs", workspace.cargo().args(doctests));
 
     let mut check = workspace.cargo();
     check.current_dir(workspace.sources.join(projects::DIRECTORY));
