@@ -10,6 +10,9 @@ use oarlock_membership::Cluster;
 #[derive(Clone, Copy, Debug)]
 pub struct Committed<'a> {
     /// Its index in the log. It grows with every call, with gaps where the log has other kinds of entries.
+    ///
+    /// A cluster that is restored from a backup begins a new log, whose indexes repeat those of the old one. So keep a
+    /// counter in the state for a version, an ETag or the position in a feed.
     pub index: u64,
     /// The term of the leader that appended it.
     pub term: u64,
@@ -253,11 +256,11 @@ pub trait StateMachine: Send + 'static {
     /// `flush` too.
     ///
     /// With `true`, the node calls [`flush`](Self::flush) before it compacts the log, and
-    /// [`snapshot`](Self::snapshot) only when another member needs the state, or while the cluster is below
-    /// [library level 3](oarlock_wire::levels::BARE_HEADS). The state machine has four duties:
+    /// [`snapshot`](Self::snapshot) only when another member needs the state. The state machine has four duties:
     ///
     /// 1. Store the index of the last entry in the same commit as the entry's changes, and return it from
     ///    [`applied_index`](Self::applied_index). Commits need no sync: the log repeats those that a crash undoes.
+    ///    [`Config::snapshot_bytes`](crate::Config::snapshot_bytes) and `snapshot_count` bound that replay.
     /// 2. Make everything durable in `flush`.
     /// 3. In [`restore`](Self::restore), replace the data and set the stored index to `at.index` in one atomic step,
     ///    such as a commit or a rename. The content of a backup has the index of another log in it.

@@ -46,7 +46,9 @@ impl fmt::Display for Awaited {
             ),
             Self::Majority { hosts } => write!(
                 f,
-                "it waits for a majority: start the hosts {hosts:?}, and restart their members of the group"
+                "it waits for a majority: start the hosts {hosts:?}, and restart their members of the group. If \
+                 that majority is lost for good, copy this host's directory while it is shut down, and then call \
+                 `Host::discard_unapplied`"
             ),
             Self::Apply => f.write_str(
                 "it has committed entries to apply: wait, or restart the host if its state machine hangs",

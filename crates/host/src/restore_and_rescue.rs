@@ -61,7 +61,8 @@ impl<M: Machines> Host<M> {
             .map_err(|source| Error::Boot { group, source: source.into() })?;
         let restored = admission.planned().map_or(&empty, |(_, cluster)| cluster);
         groups.bootstrap(group, &hosts, Bootstrap::Called, restored.clone(), |log, snapshots| {
-            bootstrap_as_admitted(log, snapshots, id, &empty, backup, Some(restored.id()), 1)
+            let term = groups.engine.scheduler.mode.lowest_term();
+            bootstrap_as_admitted(log, snapshots, id, &empty, backup, Some(restored.id()), term)
         })
     }
 

@@ -63,9 +63,9 @@ pub struct GroupStatus {
     pub is_asleep: bool,
     /// The hosts of the group's voters that are out of service, in ascending order. Each member knows of hosts that do
     /// not answer, and of voters that it has not met since their host started. The leader also knows of voters that
-    /// have ended, do not follow it, or are [stuck](crate::NodeHandle::followers_stuck). A new leader needs a heartbeat
-    /// interval or two to hear from its followers. A voter that the group has removed is not missing. A member
-    /// that has neither a state nor a leader knows no voters, and reports its own host.
+    /// have ended, do not follow it, or are [stuck](crate::raftnode::status::PeerStatus::stuck_ms). A new leader needs
+    /// a heartbeat interval or two to hear from its followers. A voter that the group has removed is not missing. A
+    /// member that has neither a state nor a leader knows no voters, and reports its own host.
     pub missing: Vec<u32>,
     /// The node's counters since its start.
     pub stats: Stats,

@@ -52,7 +52,7 @@ fn expect_line(host: u64, group: u64, words: &str) {
 #[test]
 fn each_line_of_a_hosted_node_names_its_host_and_its_group() {
     log::set_logger(&LINES).expect("the first");
-    log::set_max_level(LevelFilter::Info);
+    log::set_max_level(LevelFilter::Debug);
     let sites = Sites::new(3);
     let mut hosts = sites.bootstrap(11..=15, |it| it);
     for group in 11..=15 {

@@ -6,7 +6,8 @@ use slog::{Drain, KV, Level, Logger, Never, OwnedKVList, Record, Serializer};
 
 use crate::log_scope::Scoped;
 
-/// A logger for raft-rs whose records go to `log`, under target `raft`.
+/// A logger for raft-rs whose records go to `log`, under target `raft`. Its routine records, such as every vote, get
+/// the level `debug` in place of `info`.
 ///
 /// `context` is added to every record, and to the text of raft-rs's panics; name the group and the member there. What
 /// raft-rs logs at debug or trace is compiled out of release builds, unless the binary turns on slog's feature
@@ -100,8 +101,7 @@ const fn level(level: Level) -> log::Level {
     match level {
         Level::Critical | Level::Error => log::Level::Error,
         Level::Warning => log::Level::Warn,
-        Level::Info => log::Level::Info,
-        Level::Debug => log::Level::Debug,
+        Level::Info | Level::Debug => log::Level::Debug,
         Level::Trace => log::Level::Trace,
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Run it with `cargo run -p oarlock-raftnode --example counter_tls`. Here the example makes the
 //! certificates itself. In production each member has one from your CA, valid for the host in its peer URL.
+//!
+//! A copy of this file needs the feature `tls`. For `Authority`, it also needs `oarlock-transport` with the feature
+//! `certificates`.
 #![expect(clippy::print_stdout, reason = "an example prints its result")]
 
 use std::error::Error;

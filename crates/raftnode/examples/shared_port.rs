@@ -6,9 +6,8 @@
 use std::error::Error;
 use std::net::SocketAddr;
 use std::time::Duration;
-use std::{io, process, thread};
+use std::{io, process};
 
-use oarlock_raftnode::membership::Member;
 use oarlock_raftnode::transport::PREFACE_PREFIX;
 use oarlock_raftnode::{
     ApplyError, Committed, NodeSetup, RestoreError, SetupError, SnapshotId, SnapshotView,
@@ -16,7 +15,6 @@ use oarlock_raftnode::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// The service's data: the number of visits.
@@ -82,15 +80,6 @@ async fn open_port(node_address: SocketAddr) -> io::Result<SocketAddr> {
     Ok(address)
 }
 
-/// Runs a start on a plain thread. Unlike `spawn_blocking`, that does not delay the end of the program.
-fn on_thread<T: Send + 'static>(
-    start: impl FnOnce() -> T + Send + 'static,
-) -> oneshot::Receiver<T> {
-    let (done, result) = oneshot::channel();
-    thread::spawn(move || drop(done.send(start())));
-    result
-}
-
 /// Two free addresses. On Linux each run has a loopback address of its own, so that no other takes their ports.
 async fn free_addresses() -> io::Result<[SocketAddr; 2]> {
     let [_, b, c, d] = process::id().to_be_bytes();
@@ -115,16 +104,16 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
 
     // Every state machine begins empty. The existing data becomes the cluster's first snapshot.
     let mut existing = Visits(41).snapshot().map_err(io::Error::other)?;
-    let member = setup(0, "first");
     let list = urls.clone();
-    let first = on_thread(move || member.restore(&list[..1], 0, &mut *existing, Visits::default()))
-        .await??;
+    let restore =
+        move |setup: NodeSetup| setup.restore(&list[..1], 0, &mut *existing, Visits::default());
+    let first = setup(0, "first").spawn(restore).await?;
 
-    first.add_voter(Member::joining([&urls[1]], 1)).await?;
-    let member = setup(1, "second");
-    let list = urls.clone();
-    let second =
-        on_thread(move || member.start(&list, StartMode::Plain, Visits::default())).await??;
+    let start = |list: Vec<_>| {
+        move |setup: NodeSetup| setup.start(&list, StartMode::Plain, Visits::default())
+    };
+    first.invite(&urls[1], max_wait).await?;
+    let second = setup(1, "second").spawn(start(urls.to_vec())).await?;
     second.until_voter(second.id(), max_wait).await?;
     assert_eq!(second.propose("visit").await?.output, 42);
 
@@ -136,10 +125,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
 
     // The first member loses its directory. Its list names no peer, but it hears the second one dial.
     first.request_shutdown(Duration::ZERO).await?;
-    let member = setup(0, "empty").founding_delay(max_wait);
-    let list = urls.clone();
-    let wiped =
-        on_thread(move || member.start(&list[..1], StartMode::Plain, Visits::default())).await?;
+    let wiped = setup(0, "empty").founding_delay(max_wait).spawn(start(urls[..1].to_vec())).await;
     let refusal = wiped.err().ok_or("it has bootstrapped a second cluster")?;
     assert!(matches!(refusal, SetupError::InUse { .. }), "{refusal}");
     println!("clients and peers share a port, and a member without its data is refused: {refusal}");

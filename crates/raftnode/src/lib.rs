@@ -28,7 +28,7 @@ pub use {
 mod driver;
 #[doc(alias("raftNode", "newRaftNode"))]
 pub use driver::NodeBuilder;
-pub use driver::{Backup, BackupFile, NodeHandle};
+pub use driver::{Backup, BackupFile, NodeHandle, SavedBackup};
 
 mod waiter;
 pub use waiter::Pending;
@@ -69,6 +69,7 @@ pub mod error {
     #[cfg(feature = "wal")]
     pub use oarlock_admission::setup::NoRepair;
 
+    pub use crate::driver::OperationError;
     pub use crate::waiter::Abandoned;
 }
 
@@ -158,6 +159,9 @@ pub mod bootstrap {
 pub mod service {
     pub use oarlock_core::driver::Hashes;
 
+    pub use crate::driver::BackupKind;
+    #[cfg(feature = "wal")]
+    pub use crate::driver::place_outside;
     pub use crate::driver::state::service::{Hashing, ServiceState, SteadinessTest};
 }
 
@@ -190,7 +194,8 @@ pub mod hosted {
         Job, JobKind, Liveness, LivenessInput, Memory, Runtime, Work,
     };
     pub use crate::driver::shared_backoff::SharedBackoff;
-    pub use crate::waiter::{Resolver, pending};
+    pub use crate::driver::unix_seconds;
+    pub use crate::waiter::{Resolver, pending, spawn};
 }
 
 /// A node's decisions without threads, clocks, files or sockets, for simulators and for loops of your own.

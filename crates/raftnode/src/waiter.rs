@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use oarlock_core::driver::after;
 use parking_lot::{Condvar, Mutex};
@@ -59,6 +60,19 @@ pub fn pending<T, E: Abandoned>() -> (Resolver<T, E>, Pending<T, E>) {
         filled: Condvar::new(),
     });
     (Resolver { slot: Some(Arc::clone(&slot)) }, Pending { slot, deadline: None })
+}
+
+/// Runs a rare call that blocks on a thread of its own. `no_thread` makes the error if the system refuses that.
+pub fn spawn<T: Send + 'static, E: Abandoned + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+    no_thread: impl FnOnce(io::Error) -> E,
+) -> Pending<T, E> {
+    let (resolver, pending) = pending();
+    let thread = thread::Builder::new().name("oarlock-call".into());
+    match thread.spawn(move || resolver.resolve(work())) {
+        Ok(_) => pending,
+        Err(error) => Pending::ready(Err(no_thread(error))),
+    }
 }
 
 impl<T, E: Abandoned> Pending<T, E> {

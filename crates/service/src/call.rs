@@ -3,7 +3,6 @@
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::thread;
 
 use oarlock_raftnode::error::Abandoned;
 use oarlock_raftnode::{Pending, hosted};
@@ -49,12 +48,7 @@ impl<T> Call<T> {
     where
         T: Send + 'static,
     {
-        let (resolver, call) = Self::new();
-        let thread = thread::Builder::new().name("oarlock-call".into());
-        match thread.spawn(move || resolver.resolve(work())) {
-            Ok(_) => call,
-            Err(error) => Self::failed(Error::Thread(error)),
-        }
+        Self(hosted::spawn(work, Error::Thread))
     }
 
     /// Blocks until there is a result.

@@ -7,10 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
+use oarlock_raftnode::ApplyError;
 use oarlock_raftnode::service::{Hashing, ServiceState, SteadinessTest};
-use oarlock_raftnode::{ApplyError, SnapshotView};
 
-use crate::backup::Framed;
 use crate::machine::Shared;
 use crate::{Error, Service, codec};
 
@@ -110,10 +109,6 @@ impl<S: Service> ServiceState for Shared<S> {
             );
         }
         !is_held
-    }
-
-    fn frame_backup(&self, content: Box<dyn SnapshotView>, version: u32) -> Box<dyn SnapshotView> {
-        Box::new(Framed { version, content })
     }
 
     fn expect_replay_check(&self, index: u64) {

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use oarlock_raftnode::error::WaitError;
+use oarlock_raftnode::error::{OperationError, WaitError};
 use oarlock_raftnode::sessions::Outcome;
 use oarlock_raftnode::status::Subscription;
-use oarlock_raftnode::{Bytes, NodeHandle, ReadError};
+use oarlock_raftnode::{Bytes, NodeHandle, Pending, ReadError};
 
 use crate::codec;
 use crate::machine::Shared;
@@ -21,7 +21,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a failed call waits for the reason, while its member is ending.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer timeouts could overflow a deadline.
-const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
+const MAX_TIMEOUT: Duration = Duration::from_hours(365 * 24);
 
 /// The [`NodeHandle`] of a service's member.
 pub type Handle<S> = NodeHandle<Outcome<Option<<S as Service>::Output>>>;
@@ -175,20 +175,9 @@ impl<S: Service> Node<S> {
     /// # Errors
     /// [`Error::NotReady`], or the error of a [`read`](Self::read).
     pub fn ready(&self) -> Call<()> {
-        let timeout = self.timeout.min(2 * self.handle().config().election_timeout());
-        self.with_timeout(timeout).spawn(|node| {
-            node.read(|_| ()).wait()?;
-
-            let handle = node.handle();
-            if !handle.cluster().voters().any(|voter| voter.id == handle.id()) {
-                return Err(Error::NotReady {
-                    reason: "it does not vote yet: wait until it has caught up",
-                });
-            }
-            if handle.status().disk_full {
-                return Err(Error::NotReady { reason: "its disk is full: free some space" });
-            }
-            Ok(())
+        self.spawn(|node| {
+            node.finish(node.handle().ready(node.timeout))?;
+            node.read_stale(|_| ()) // fails if the state differs, or its replay did
         })
     }
 
@@ -274,6 +263,21 @@ impl<S: Service> Node<S> {
             let _ = self.handle().until_end().wait_timeout(END_TIMEOUT);
         }
         self.handle().end().map_or(error, Error::ended)
+    }
+
+    /// Waits for an operation of the node.
+    pub(crate) fn finish(&self, operation: Pending<(), OperationError>) -> Result<(), Error> {
+        let error = match operation.wait() {
+            Ok(()) => return Ok(()),
+            Err(OperationError::Read(error)) => Error::Read(error),
+            Err(OperationError::NotReady { reason }) => Error::NotReady { reason },
+            Err(OperationError::Members(error)) => Error::Members(error),
+            Err(OperationError::NoMember { url }) => Error::NoMember { url },
+            Err(OperationError::Majority(error)) => Error::Majority(error),
+            Err(OperationError::Thread(error)) => Error::Thread(error),
+            Err(_) => Error::Panicked,
+        };
+        Err(if error.is_definite() { self.or_end(error) } else { error })
     }
 
     /// Runs `work` on a thread of its own, which keeps the member running meanwhile.

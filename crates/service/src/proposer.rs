@@ -22,7 +22,7 @@ const TICK: Duration = Duration::from_millis(20);
 /// The timeout of an attempt to open a session doubles after each failure, up to this.
 const MAX_BACKOFF: Duration = Duration::from_secs(15);
 /// A limit for the node's request timeout, which keeps a deadline within the range of an `Instant`.
-const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const MAX_TIMEOUT: Duration = Duration::from_hours(24);
 
 type Output<O> = Outcome<Option<O>>;
 

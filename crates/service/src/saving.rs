@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use oarlock_raftnode::error::WaitError;
+use oarlock_raftnode::service::place_outside;
 use oarlock_raftnode::{Backup, SnapshotView};
 
 use crate::view::{BACKUP_ACCEPTS_CHANGE, UNFAITHFUL_CLONE};
@@ -62,7 +63,7 @@ impl<S: Service> Node<S> {
         let path = crate::setup::anchored(path);
         self.spawn(move |node| {
             BACKUP_ACCEPTS_CHANGE.set(Some(accepts_change));
-            backup::place_outside(&node.shared().dir, &path).map_err(backup::not_written(&path))?;
+            place_outside(&node.shared().dir, &path).map_err(backup::not_written(&path))?;
             let confirmed = node.handle().read_index_by(node.deadline()).wait();
             confirmed.map_err(|error| node.or_end(Error::Read(error)))?;
 
@@ -85,7 +86,7 @@ impl<S: Service> Node<S> {
     fn write_backup(&self, path: &Path) -> Result<Backup, Error> {
         let view = self.handle().backup(self.timeout).wait();
         let mut view = view.map_err(|error| self.or_end(Error::Wait(error)))?;
-        backup::write(path, &mut view).map_err(backup::not_written(path))?;
+        view.save(path).map_err(backup::not_written(path))?;
         Ok(view)
     }
 }

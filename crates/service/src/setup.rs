@@ -3,10 +3,11 @@
 use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use std::{fmt, io};
 
 use oarlock_raftnode::membership::check_peer_url;
+use oarlock_raftnode::service::BackupKind;
 use oarlock_raftnode::transport::TcpOptions;
 #[cfg(feature = "tls")]
 use oarlock_raftnode::transport::tls::{Tls, TlsOptions};
@@ -18,9 +19,9 @@ use crate::{BackupReport, Call, Error, Handle, Node, Service, backup, migration}
 /// Several members can be invited before the first has caught up.
 const MAX_LEARNERS: u64 = 8;
 /// How often the members compare their states (V10).
-const COMPARISON_INTERVAL: Duration = Duration::from_secs(60);
+const COMPARISON_INTERVAL: Duration = Duration::from_mins(1);
 /// How long a start waits for the check of its replay. A later refusal ends the member.
-const REPLAY_TIMEOUT: Duration = Duration::from_secs(600);
+const REPLAY_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The settings of a member that has not been started yet, from [`Node::at`].
 ///
@@ -143,8 +144,7 @@ impl<S: Service> Setup<S> {
 
     /// Bootstraps a new cluster whose initial members, the *founders*, are at these URLs. If the directory already
     /// holds a member, restarts that member instead. All founders need the same list, in any order, which includes
-    /// their own URL. A majority of the founders is enough for commands of every [version](Service::VERSION). Only
-    /// [migrations](Service::MIGRATIONS), and the commands that wait for them, need every founder to have started.
+    /// their own URL. A majority of the founders is enough.
     ///
     /// A founder that has lost its directory is refused if another member knows it. To notice that, a founder
     /// listens for 2.5 s before its first start. This check cannot work while the other members are down or cut off. So
@@ -174,24 +174,18 @@ impl<S: Service> Setup<S> {
         let path = anchored(path.into());
         self.launch(founders, move |node, founders, mut machine| {
             let failed = |source| Error::Backup { op: "restore", path: path.clone(), source };
-            let mut content = backup::read(&path).map_err(failed)?;
-            if content.version > S::VERSION {
-                return Err(Error::TooOld { needed: content.version, own: S::VERSION });
+            // All founders store these bytes. Another encoding of a `HashMap` would differ between them.
+            let mut content = Vec::new();
+            let version = BackupKind::Service.read(&path, &mut content).map_err(failed)?;
+            if version > S::VERSION {
+                return Err(Error::TooOld { needed: version, own: S::VERSION });
             }
 
             // Nothing is written unless this program reads the state.
-            machine.level_changed(content.version);
-            let restored = machine.restore(SnapshotId::default(), &mut &content.bytes[..]);
+            machine.level_changed(version);
+            let restored = machine.restore(SnapshotId::default(), &mut &content[..]);
             restored.map_err(|error| failed(io::Error::new(io::ErrorKind::InvalidData, error)))?;
-
-            // The backup does not say which terms its cluster has reached (V11).
-            let seconds = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-            Ok(node.restored_term(seconds).restore(
-                founders,
-                content.version,
-                &mut content,
-                machine,
-            )?)
+            Ok(node.restore(founders, version, &mut content, machine)?)
         })
     }
 

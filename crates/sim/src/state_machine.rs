@@ -78,6 +78,7 @@ pub fn state_machine_checks<F: MachineFixture>() -> Vec<Check<F>> {
         Check::new("a view passes on its writer's error", a_view_passes_on_its_writer_s_error),
         Check::new("it never claims what it was not given", it_never_claims_what_it_was_not_given),
         Check::new("batches may end anywhere", batches_may_end_anywhere),
+        Check::new("equal states have one fingerprint", equal_states_have_one_fingerprint),
         Check::new("a flush stores its index", own_data::a_flush_stores_its_index),
         Check::new("flushed data survives a crash", own_data::flushed_data_survives_a_crash),
         Check::new("data and index are committed together", own_data::commits_have_their_index),
@@ -335,6 +336,25 @@ fn it_never_claims_what_it_was_not_given<F: MachineFixture>(fixture: &mut F) {
     restore(&mut restored, at(SOME), &content);
     let claimed = restored.applied_index();
     assert!(claimed <= at(SOME).index, "it says {claimed} after a snapshot at {}", at(SOME));
+}
+
+fn equal_states_have_one_fingerprint<F: MachineFixture>(fixture: &mut F) {
+    let fingerprint =
+        |machine: &mut F::Machine| machine.fingerprint().and_then(|compute| compute());
+    let mut applied = after(fixture, SOME);
+    let Some(expected) = fingerprint(&mut applied) else { return };
+
+    // Members flush and take snapshots at different entries, which need not be commands.
+    let later = SnapshotId { index: at(SOME).index + 3, ..at(SOME) };
+    let mut restored = fixture.create();
+    restore(&mut restored, later, &snapshot(&mut applied));
+    let advice = "leave out the stored index, and whatever a snapshot does not keep";
+    assert_eq!(fingerprint(&mut restored), Some(expected), "after a restore: {advice}");
+
+    if applied.keeps_own_data() {
+        applied.flush(later.index).expect("a flush");
+        assert_eq!(fingerprint(&mut applied), Some(expected), "after a flush: {advice}");
+    }
 }
 
 fn batches_may_end_anywhere<F: MachineFixture>(fixture: &mut F) {

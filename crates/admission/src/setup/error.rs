@@ -67,15 +67,30 @@ pub enum SetupError {
         /// The data directory.
         dir: PathBuf,
     },
+    /// The state machine has refused a backup, which is stored already.
+    #[error(
+        "the state machine has refused the backup, which {} now holds: {source}; if the backup is at fault, move that \
+         directory aside before the next restore; otherwise remove the cause, and call `start`",
+        dir.display()
+    )]
+    Backup {
+        /// The data directory.
+        dir: PathBuf,
+        /// The state machine's error.
+        source: oarlock_core::RestoreError,
+    },
+    /// The code of a start that was given to `NodeSetup::spawn` has panicked.
+    #[error("the start has panicked")]
+    Panicked,
     /// The other initial members refuse this one.
     #[error("{objection}{}", advice(.0), objection = .0)]
     Unwelcome(Unwelcome),
     /// A running cluster has a member at this URL, and the directory is empty.
     #[error(
         "a running cluster has a member at {url}, and this directory is empty: use that member's directory; if it is \
-         lost, remove the member on another one, invite it again, and let it join, or start all members with \
-         `replace_if_lost` (`StartMode::Replace`); for a new cluster, stop the old one; for a restore, give all \
-         founders the same backup"
+         lost, remove the member on another one, invite it again, and let it join. It replaces itself only if all \
+         members run with `StartMode::Replace` (a service's `replace_if_lost`), and their lists of peers have its URL. \
+         For a new cluster, stop the old one; for a restore, give all founders the same backup"
     )]
     InUse {
         /// This member's URL.
@@ -98,8 +113,7 @@ pub enum SetupError {
     /// No member answered the joining member in time.
     #[error("no member of the cluster answers: {0}")]
     Unreachable(#[source] QueryError),
-    /// The cluster has no member with the joining member's URL. `NodeHandle::add_voter` invites
-    /// one.
+    /// The cluster has no member with the joining member's URL. `NodeHandle::invite` adds one.
     #[error("{url} was not invited: invite it on a running member first, with exactly this URL")]
     NotInvited {
         /// This member's URL.

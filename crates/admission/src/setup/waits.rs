@@ -92,13 +92,14 @@ pub(super) fn without_cluster(peer: &Peer, applicant: Applicant) -> Option<Strin
 pub(super) fn of_failure(error: &SetupError, intent: &Intent) -> Option<String> {
     Some(match error {
         SetupError::InUse { .. } => {
-            "knows another directory at this URL, and does not replace it".into()
+            "knows another directory at this URL, and does not replace it: a peer that replaces members does so \
+             only for the URLs of its list".into()
         }
         SetupError::NotInvited { .. } => {
             let how = if intent.is_server {
                 "etcdctl member add --learner"
             } else {
-                "`add_voter`, or `invite` of a service"
+                "`invite`"
             };
             format!(
                 "runs a cluster without this member: add the member there ({how}), unless that peer admits its list \
@@ -130,7 +131,7 @@ pub(super) fn advice(
         ),
         _ if evidence.clusters().any(|known| may_have_majority(known, evidence, intent)) => None,
         (_, Applicant::Damaged) => Some(
-            "no majority runs: start the other members. If they are lost, this directory may hold the newest \
+            "no majority answers: start the other members. If they are lost, this directory may hold the newest \
              writes, so see what a repair of its log keeps (oarlock wal repair) before you rescue a survivor",
         ),
         (None, Applicant::Founder(_))
@@ -139,7 +140,7 @@ pub(super) fn advice(
             Some(SILENT_FOUNDERS)
         }
         (None, _) => Some(
-            "no majority runs: start the other members, or rescue a survivor if most have lost their data",
+            "no majority answers: check that the other members run, and that this one reaches them",
         ),
     }
 }

@@ -34,13 +34,16 @@ pub struct Standalone {
     /// committed. Entries up to this index are never discarded. Data that is older than its head is refused before
     /// anything is written.
     pub applied: Option<u64>,
+    /// The least term of the rescued member. The lost members may have led in terms that this one has never seen. If
+    /// terms serve as fencing tokens, pass the clock's seconds since 1970, as `NodeSetup` does.
+    pub lowest_term: u64,
 }
 
 impl Standalone {
     /// A rescue that gives the cluster a new id, and does nothing to a log that was rescued before.
     #[must_use]
     pub const fn new(tail: UncommittedTail) -> Self {
-        Self { tail, keep_cluster_id: false, again: false, applied: None }
+        Self { tail, keep_cluster_id: false, again: false, applied: None, lowest_term: 0 }
     }
 }
 
@@ -261,12 +264,18 @@ fn plan(
             }
         })
     };
-    let plan = match plan_for(recovered.rescue_epoch + 1) {
+    let mut plan = match plan_for(recovered.rescue_epoch + 1) {
         // The member joined the cluster after a rescue by another member. The log contains that rescue, but this
         // member's metadata does not.
         Err(PlanError::NotNewer { newest, .. }) => plan_for(newest + 1),
         planned => planned,
     }?;
+
+    let term = plan.hard_state.term.max(rescue.lowest_term);
+    plan.hard_state.term = term;
+    for entry in &mut plan.appended {
+        entry.term = term;
+    }
     Ok(if rescue.keep_cluster_id { plan.keep_cluster_id() } else { plan })
 }
 

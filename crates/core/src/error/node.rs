@@ -39,9 +39,9 @@ pub enum StartError {
     /// end.
     #[error(
         "the state machine has applied {applied}, the log ends at {last_index}: they do not belong together, or the \
-         log lost its end; remove this member and add it again if other members have the data. If this is the only \
-         copy, keep it: pass its StateMachine::snapshot to NodeSetup::restore, with an empty directory and a second, \
-         empty state machine"
+         log lost its end; if other members have the data, remove this member and add it again, after moving its \
+         log and its data aside. If this is the only copy, keep it: pass its StateMachine::snapshot to \
+         NodeSetup::restore, with an empty directory and a second, empty state machine"
     )]
     StateMachineAhead {
         /// The index that the state machine has applied.

@@ -4,7 +4,7 @@
 //! `-name` means `--name`. A flag that is no boolean takes its value after `=` or as the next word; a boolean only
 //! after `=`. Booleans and numbers have the syntax of Go's `strconv`.
 
-use std::{collections::HashMap, convert::Infallible, path::PathBuf, time::Duration};
+use std::{collections::HashMap, path::PathBuf, time::Duration};
 
 use clap::Command;
 
@@ -118,7 +118,7 @@ pub(crate) enum ValueError {
 }
 
 /// Takes any text for a path. clap's own parser refuses an empty one.
-pub(super) fn path(text: &str) -> Result<PathBuf, Infallible> {
+pub(super) fn path(text: &str) -> Result<PathBuf, !> {
     Ok(text.into())
 }
 

@@ -30,12 +30,12 @@ use crate::run::Replica;
 use crate::{Error, Machines, host_of, log};
 
 /// After this time without a request, a host drops its cached reports for a call.
-const CACHE_TIME: Duration = Duration::from_secs(60);
+const CACHE_TIME: Duration = Duration::from_mins(1);
 
 /// A rescue keeps the cluster id, because replayed splits and repeated calls of `create` depend on that id. Old members
 /// are fenced off by their host ids, their member ids and the new history id.
 pub(super) const RESCUE: Standalone =
-    Standalone { tail: UncommittedTail::Keep, keep_cluster_id: true, again: true, applied: None };
+    Standalone { keep_cluster_id: true, again: true, ..Standalone::new(UncommittedTail::Keep) };
 
 /// The state of the rescue call in which this host participates.
 #[derive(Default)]
@@ -411,7 +411,8 @@ impl<M: Machines> Claim<M> {
             self.guarded(|| {
                 let machine = self.groups.machines.open(group.into())?;
                 let applied = machine.keeps_own_data().then(|| machine.applied_index());
-                Ok(Boot::Standalone(Standalone { applied, ..RESCUE }))
+                let lowest_term = self.groups.engine.scheduler.mode.lowest_term();
+                Ok(Boot::Standalone(Standalone { applied, lowest_term, ..RESCUE }))
             })?
         } else {
             Boot::Restart

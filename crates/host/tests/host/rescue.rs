@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use oarlock_host::grouplog::{LogBatch, LogStore};
 use oarlock_host::raftnode::SnapshotView;
@@ -20,6 +20,11 @@ fn rescue(host: &Host<Lists>, lost: &[u32]) -> Result<RescuePlan, Error> {
     host.rescue(&host.plan_rescue(lost.to_vec(), WAIT_TIMEOUT).wait()?, WAIT_TIMEOUT).wait()
 }
 
+fn is_from_the_clock(host: &Host<Lists>, group: u64) -> bool {
+    let now = SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
+    host.group(group).expect("it runs").vitals().term.abs_diff(now) < 3600
+}
+
 #[test]
 fn a_backup_is_restored_on_other_hosts_and_is_not_needed_at_a_restart() {
     let sites = Sites::new(3);
@@ -32,6 +37,7 @@ fn a_backup_is_restored_on_other_hosts_and_is_not_needed_at_a_restart() {
         host.restore(1, [2, 3], backup.machine_level(), &mut backup).expect("it is bootstrapped");
     }
     assert_eq!(append(&hosts[2], 1, 6), 2);
+    assert!(is_from_the_clock(&hosts[2], 1), "V11: the term of a restore");
     append(&hosts[0], 1, 7);
     let newer = hosts[1].restore(1, [2, 3], 0, &mut backup());
     assert!(matches!(newer, Err(Error::OtherFounders { group: 1 })), "{newer:?}");
@@ -79,6 +85,7 @@ fn two_of_three_hosts_are_lost_and_the_groups_grow_back() {
         add_voter(&hosts[0], group, 4);
         append(&spare, group, 6);
         assert_eq!(sites.lists(4).commands(group)[0], 5);
+        assert!(is_from_the_clock(&spare, group), "V11: the term of a rescue");
     }
 
     let returned = sites.start(2);

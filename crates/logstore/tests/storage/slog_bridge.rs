@@ -49,7 +49,7 @@ fn what_raft_logs_arrives_with_its_values() {
     node.campaign().expect("a sole voter");
     let leader = seen_with("became leader at term 1");
     let [(level, target, line)] = leader.as_slice() else { panic!("once: {leader:?}") };
-    assert_eq!((*level, target.as_str()), (log::Level::Info, "raft"));
+    assert_eq!((*level, target.as_str()), (log::Level::Debug, "raft"));
     assert!(line.contains("raft_id: 41") && line.contains("member: bridged"), "{line}");
 }
 

@@ -14,6 +14,9 @@ use super::state::NodeState;
 // rustdoc shows the methods in the order of these modules.
 mod essentials;
 
+mod operations;
+pub use operations::OperationError;
+
 mod requests;
 
 mod many;

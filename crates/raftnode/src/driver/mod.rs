@@ -14,6 +14,7 @@
 //! * `oarlock-search`, while no leader is known, and its `oarlock-ask`: waits for the answers of the other members.
 //! * `oarlock-watch`, while a node starts with a restore, or the node thread writes: waits for the end of the restore
 //!   or write, for an election timeout.
+//! * `oarlock-call`, during a start that is awaited or an operator's task: waits for the node, like any caller.
 //! * `oarlock-probe`, once the owner has asked for metrics: waits for the next round, and for the peers' answers.
 //!
 //! The node thread never waits for another of these threads, so no two can wait for each other. It does not wait for a
@@ -38,6 +39,7 @@
 
 use std::any::Any;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use oarlock_core::NodeError;
 
@@ -50,11 +52,11 @@ pub use builder::NodeBuilder;
 mod disk;
 
 mod handle;
-pub use handle::NodeHandle;
 #[cfg(feature = "wal")]
 pub(crate) use handle::WeakHandle;
 #[cfg(feature = "metrics")]
 pub use handle::{Metrics, MetricsPage};
+pub use handle::{NodeHandle, OperationError};
 
 pub(crate) mod hosted;
 mod inbox;
@@ -65,7 +67,9 @@ pub(crate) mod question_link;
 pub(crate) mod shared_backoff;
 
 mod requests;
-pub use requests::backup::{Backup, BackupFile};
+#[cfg(feature = "wal")]
+pub use requests::backup::place_outside;
+pub use requests::backup::{Backup, BackupFile, BackupKind, SavedBackup};
 pub use requests::results::Results;
 
 pub(crate) mod runtime;
@@ -73,6 +77,12 @@ mod snapshots;
 
 pub(crate) mod state;
 pub use state::answers::{Question, Reply};
+
+/// The clock's seconds since 1970.
+#[must_use]
+pub fn unix_seconds() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
 
 /// The error for a panic.
 fn panicked(thread: &'static str, panic: &(dyn Any + Send)) -> Arc<NodeError> {

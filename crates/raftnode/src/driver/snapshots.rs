@@ -31,7 +31,7 @@ pub(super) use write::write;
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The longest pause, which is also the longest wait after an operator has freed space on a full disk.
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const LONGEST_PAUSE: Duration = Duration::from_mins(1);
 
 /// The pause after `failures` in a row.
 fn pause(failures: u32) -> Duration {

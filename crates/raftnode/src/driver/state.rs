@@ -347,7 +347,7 @@ impl NodeState {
 
     /// The runtime's time after `timeout`, or after a century, which an `Instant` can hold.
     pub(crate) fn after(&self, timeout: Duration) -> Instant {
-        self.now() + timeout.min(Duration::from_secs(100 * 365 * 24 * 3600))
+        self.now() + timeout.min(Duration::from_hours(876_000))
     }
 
     pub(crate) fn spawn(

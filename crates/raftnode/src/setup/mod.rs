@@ -22,7 +22,8 @@ use oarlock_logstore::{LogStore, WalStore};
 use oarlock_membership::{Cluster, Levels, UncommittedTail, check_peer_url};
 use oarlock_transport::{Identity, TcpError, TcpOptions, TcpTransport};
 
-use crate::{NodeBuilder, NodeHandle};
+use crate::driver::unix_seconds;
+use crate::{NodeBuilder, NodeHandle, Pending, waiter};
 
 mod mode;
 pub use mode::StartMode;
@@ -52,11 +53,10 @@ type Check = Box<dyn FnOnce(&WalStore, Levels) -> Result<(), ApplyError> + Send>
 ///
 /// A new member's state machine must be empty. Existing data comes in by [`restore`](Self::restore).
 ///
-/// A start cannot be cancelled. In an async program, run it on a plain thread, because tokio's shutdown would wait for
-/// `spawn_blocking`.
+/// In an async program, [`spawn`](Self::spawn) the start, and await it.
 ///
-/// To replace a member that has lost its directory, remove it with [`NodeHandle::change_members`], and start it again
-/// with an empty directory. With [`StartMode::Replace`] on all members, that happens by itself.
+/// To replace a member that has lost its directory, [remove](NodeHandle::remove) it, and start it again with an empty
+/// directory. With [`StartMode::Replace`] on all members, that happens by itself.
 ///
 /// For another log or transport, or several URLs, use [`bootstrap`](crate::bootstrap) and [`NodeBuilder`].
 #[must_use]
@@ -71,7 +71,6 @@ pub struct NodeSetup {
     joins: JoinRules,
     join_timeout: Option<Duration>,
     founding_delay: Option<Duration>,
-    restored_term: u64,
     mmap: bool,
     customize: Customize,
     check: Check,
@@ -100,7 +99,6 @@ impl NodeSetup {
             joins: JoinRules::default(),
             join_timeout: None,
             founding_delay: None,
-            restored_term: 1,
             mmap: true,
             customize: Box::new(|builder| builder),
             check: Box::new(|_, _| Ok(())),
@@ -142,7 +140,7 @@ impl NodeSetup {
     }
 
     /// Admits every process that asks this member for permission to [join](Self::join). Without TLS, that is any
-    /// process that reaches the port. By default, a joining member has to be invited with [`NodeHandle::add_voter`]
+    /// process that reaches the port. By default, a joining member has to be invited with [`NodeHandle::invite`]
     /// first.
     pub const fn open_joins(mut self) -> Self {
         self.joins.is_open = true;
@@ -228,6 +226,7 @@ impl NodeSetup {
                 options: Standalone {
                     again: true,
                     applied: machine.keeps_own_data().then(|| machine.applied_index()),
+                    lowest_term: unix_seconds(),
                     ..Standalone::new(UncommittedTail::Keep)
                 },
                 asks: true,
@@ -275,15 +274,19 @@ impl NodeSetup {
     /// [that of the backup](crate::Backup::machine_level). Restart the member with [`start`](Self::start).
     ///
     /// `backup` is written out three times, and has to give the same bytes each time, on every founder. A
-    /// [`BackupFile`](crate::BackupFile) or a `Vec<u8>` does.
+    /// [`SavedBackup`](crate::SavedBackup) does, and is checked before anything is stored. For bytes that you have
+    /// stored yourself, pass a [`BackupFile`](crate::BackupFile) or a `Vec<u8>`.
     ///
     /// ```no_run
-    /// # use oarlock_raftnode::{BackupFile, NodeSetup, SetupError, StateMachine};
-    /// # fn restore<M: StateMachine + Default>(peers: &[&str], level: u32) -> Result<(), SetupError> {
-    /// let mut backup = BackupFile::new("state.backup");
+    /// # use oarlock_raftnode::{NodeSetup, SavedBackup, StateMachine};
+    /// # fn restore<M: StateMachine + Default>(peers: &[&str]) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut backup = SavedBackup::open("state.backup")?;
+    /// let level = backup.machine_level();
     /// let node = NodeSetup::new("data", peers[0]).restore(peers, level, &mut backup, M::default())?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// The new cluster's terms are above those of the old one, but its [indexes](crate::Committed::index) begin again.
     ///
     /// This also brings an existing database into a cluster: pass its [view](StateMachine::snapshot) as `backup`, and
     /// an empty `machine`.
@@ -300,15 +303,36 @@ impl NodeSetup {
         // Library level 1 is the lowest with machine levels. It is part of the id, so all versions must agree on it.
         let bootstrap_levels = Levels::new(1, machine_level);
         let intent = self.intent(Goal::Restore, founders, &machine)?;
-        let intent = Intent { bootstrap_levels, restored_term: self.restored_term, ..intent };
-        self.run(&intent, Some(backup), machine)
+        if !intent.reads.covers(bootstrap_levels) {
+            return Err(SetupError::Level { needed: bootstrap_levels, reads: intent.reads });
+        }
+
+        // A backup does not say which terms its cluster has reached since (V11).
+        let intent = Intent { bootstrap_levels, restored_term: unix_seconds(), ..intent };
+        let dir = self.dir.clone();
+        self.run(&intent, Some(backup), machine).map_err(|error| match error {
+            SetupError::Start(StartError::Restore(source)) => SetupError::Backup { dir, source },
+            error => error,
+        })
     }
 
-    /// The term in which [`restore`](Self::restore) lets this member begin.
-    #[doc(hidden)]
-    pub const fn restored_term(mut self, term: u64) -> Self {
-        self.restored_term = term;
-        self
+    /// Calls `start` with this setup on a thread of its own, so that a start can be awaited on any executor.
+    ///
+    /// ```no_run
+    /// # use oarlock_raftnode::{NodeSetup, SetupError, StartMode, StateMachine};
+    /// # async fn start<M: StateMachine>(peers: Vec<String>, machine: M) -> Result<(), SetupError> {
+    /// let setup = NodeSetup::new("data", &peers[0]);
+    /// let node = setup.spawn(move |setup| setup.start(&peers, StartMode::Plain, machine)).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// A start cannot be cancelled. If the result is dropped, the start runs to its end, and then stops the node. It
+    /// does not delay the end of the program.
+    pub fn spawn<R: Send + 'static>(
+        self,
+        start: impl FnOnce(Self) -> Result<NodeHandle<R>, SetupError> + Send + 'static,
+    ) -> Pending<NodeHandle<R>, SetupError> {
+        waiter::spawn(move || start(self), |error| StartError::Thread(error).into())
     }
 
     fn intent(

@@ -43,6 +43,6 @@ pub enum StartMode {
     ///
     /// Never repaired are data of a newer version, of another member or history, of a member that has diverged or was
     /// left out of a rescue, of a state machine with its own data, and a directory that has never run in this mode.
-    /// Nor is an older copy without a history id, as below library level 5, if its log holds the id of its directory.
+    /// Nor is an older copy without a history id, if its log holds the id of its directory.
     Repair,
 }

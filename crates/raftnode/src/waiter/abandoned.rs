@@ -74,6 +74,18 @@ impl Abandoned for WaitError {
     }
 }
 
+#[cfg(feature = "wal")]
+impl Abandoned for crate::SetupError {
+    fn abandoned() -> Self {
+        Self::Panicked
+    }
+
+    /// A start has no deadline of this kind.
+    fn overdue() -> Self {
+        Self::Panicked
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use oarlock_core::Busy;

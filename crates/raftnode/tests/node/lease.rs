@@ -43,8 +43,8 @@ fn a_leader_answers_alone_until_it_is_cut_off() {
         cluster.ids().into_iter().filter(|id| *id != leader).find(leads)
     });
     cluster.handle(second).propose("two").wait().expect("two of three");
-    let deadline = Instant::now() + 3 * TICK;
-    handle.read_lease_by(deadline).wait().expect_err("nobody confirms that it leads");
+    let read = handle.read_lease().wait_timeout(3 * TICK);
+    assert!(!matches!(read, Ok(Ok(_))), "nobody confirms that it leads");
     handle.resume();
     wait_for("it to see what it missed", || {
         let index = handle.read_lease().wait().ok()?;

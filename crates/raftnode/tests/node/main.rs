@@ -35,6 +35,8 @@ mod log_lines;
 mod many;
 mod metrics;
 mod never_blocks;
+#[cfg(feature = "wal")]
+mod operations;
 mod order;
 mod outputs;
 mod question_retries;

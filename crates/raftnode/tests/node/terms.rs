@@ -1,6 +1,6 @@
 //! A leader has its leadership confirmed (O31).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use oarlock_raftnode::status::Role;
 use oarlock_raftnode::{ProposeError, ReadError};
@@ -32,12 +32,11 @@ fn a_leader_that_is_cut_off_is_not_told_that_it_leads() {
     let leader = cluster.leader();
     let term = cluster.handle(leader).vitals().term;
     cluster.network.isolate(leader);
-    let soon = Instant::now() + Duration::from_millis(200);
-    let asked = cluster.handle(leader).confirm_leadership_by(soon);
-    let proposed = cluster.handle(leader).propose_in_term(term, "lost");
-    assert_eq!(asked.wait(), Err(ReadError::TimedOut), "nobody has confirmed it");
-
     let asked = cluster.handle(leader).confirm_leadership();
+    let proposed = cluster.handle(leader).propose_in_term(term, "lost");
+    let asked =
+        asked.wait_timeout(Duration::from_millis(200)).expect_err("nobody has confirmed it");
+
     wait_for("another leader", || {
         let others = cluster.ids().into_iter().filter(|id| *id != leader);
         others.into_iter().find(|id| cluster.handle(*id).vitals().role == Role::Leader)

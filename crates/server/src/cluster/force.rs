@@ -43,7 +43,7 @@ pub(crate) fn rescue_with_bump(
 /// Converts the flags into the library's type.
 pub(crate) fn standalone(force: ForceNew) -> Standalone {
     let tail = uncommitted_tail(force.tail);
-    Standalone { tail, keep_cluster_id: force.keep_cluster_id, again: false, applied: None }
+    Standalone { keep_cluster_id: force.keep_cluster_id, ..Standalone::new(tail) }
 }
 
 /// Converts the flag into the library's type.

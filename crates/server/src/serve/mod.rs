@@ -11,7 +11,7 @@ pub(crate) use process::run;
 mod service_manager;
 mod start;
 
-use std::{convert::Infallible, future::pending, io, pin::Pin, sync::Arc, time::Duration};
+use std::{future::pending, io, pin::Pin, sync::Arc, time::Duration};
 
 use oarlock_etcd_api::{ClientPorts, CommandResult, EtcdApi, Metrics, NodeParts, UsersConfig};
 use oarlock_etcd_config::{Config, ListenUrl, memory_limit, ownership};
@@ -131,7 +131,7 @@ fn run_once<O: Owner>(owner: &mut O, run: &mut Run) -> Result<(), Failure> {
         let announce_wait = async {
             wait.has_begun.wait().await;
             owner.listening(config);
-            pending::<Infallible>().await
+            pending::<!>().await
         };
         tokio::select! {
             started = &mut boot => started.map(Some),

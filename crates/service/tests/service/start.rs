@@ -176,7 +176,7 @@ fn a_wiped_majority_bootstraps_nothing_beside_a_survivor() {
     assert_eq!(nodes[0].handle().cluster().voters().count(), 3);
     drop(nodes);
     for call in wiped() {
-        _ = fails(call.wait(), "rescue a survivor");
+        _ = fails(call.wait(), "no majority answers");
     }
 }
 

@@ -211,10 +211,11 @@ impl<M: StateMachine> Simulation<M> {
     }
 
     /// For a state machine that [keeps its own data](StateMachine::keeps_own_data): at each start of a member, `open`
-    /// makes the state machine from the member's [`DataFile`]. Includes [`all_features`](Self::all_features).
+    /// makes the state machine from the member's [`DataFile`], in place of the constructor's closure. Includes
+    /// [`all_features`](Self::all_features). The example project `sql` runs SQLite in this way.
     ///
-    /// Members flush at different entries, and their snapshots are compared. So leave the stored index out of
-    /// snapshots.
+    /// Members are compared by their [fingerprints](StateMachine::fingerprint), or else by their snapshots. They flush
+    /// at different entries, so leave the stored index out of those.
     #[must_use]
     pub fn own_data(mut self, open: impl Fn(DataFile) -> M + 'static) -> Self {
         self.setup.open_data = Some(Box::new(open));

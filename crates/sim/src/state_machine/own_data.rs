@@ -99,6 +99,9 @@ pub(super) fn a_restore_stores_its_index<F: MachineFixture>(fixture: &mut F) {
     for index in [at(FEW).index, at(2 * SOME).index] {
         let mut machine = fixture.create();
         restore(&mut machine, SnapshotId { index, term: 1 }, &content);
+        // The flush would hide a wrong index, and so would a restart that loses the restore. 0 is the durable one.
+        let stored = machine.applied_index();
+        assert!(stored == index || stored == 0, "the index is {stored} after a restore at {index}");
         flush(&mut machine, index);
         assert_eq!(machine.applied_index(), index, "the index after a restore and a flush");
 

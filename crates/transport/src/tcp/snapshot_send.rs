@@ -1,6 +1,5 @@
 //! Sends one snapshot, over as many connections as it takes.
 
-use std::convert::Infallible;
 use std::io::{self, IoSlice, Read};
 use std::sync::Arc;
 use std::time::Instant;
@@ -194,7 +193,7 @@ impl Sender<'_> {
     }
 
     /// Sends the rest of the content and its end, and waits for the answer.
-    fn stream(&mut self, link: &mut Link) -> Result<Infallible, LinkEnd> {
+    fn stream(&mut self, link: &mut Link) -> Result<!, LinkEnd> {
         let digest = loop {
             self.poll_replies(link)?;
             if self.source.is_checking_end() {

@@ -17,8 +17,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than the node's `request_timeout`, so that a living member replies first.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 /// For calls that may wait for a copy of the database.
-const COPY_TIMEOUT: Duration = Duration::from_secs(600);
-const RETRY_FOR: Duration = Duration::from_secs(60);
+const COPY_TIMEOUT: Duration = Duration::from_mins(10);
+const RETRY_FOR: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 pub struct Client {

@@ -1,8 +1,8 @@
-//! Copies of the database, for new members and for backups. A copy is an ordinary SQLite file.
+//! Copies of the database, for new members and for the content of backups. A copy is an ordinary SQLite file.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use oarlock_raftnode::SnapshotView;
@@ -26,21 +26,25 @@ impl Files {
         self.0.join("raft")
     }
 
-    /// Removes the copies that a crash has left.
-    pub(crate) fn clear_scratch(&self) -> io::Result<()> {
+    /// Locks the directory against a second process, and removes the copies that a crash has left.
+    pub(crate) fn take(&self) -> Result<File, Failure> {
         let dir = self.0.join("scratch");
         fs::create_dir_all(&dir)?;
-        fs::read_dir(dir)?.try_for_each(|file| fs::remove_file(file?.path()))
+        let lock = File::open(&dir)?;
+        lock.try_lock().map_err(|error| format!("{} is in use: {error}", self.0.display()))?;
+
+        fs::read_dir(dir)?.try_for_each(|file| fs::remove_file(file?.path()))?;
+        Ok(lock)
     }
 
-    fn scratch(&self) -> Scratch {
+    pub(crate) fn scratch(&self) -> Scratch {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         Scratch(self.0.join("scratch").join(NEXT.fetch_add(1, Ordering::Relaxed).to_string()))
     }
 }
 
-/// A database file that is never synced, and is removed when dropped.
-struct Scratch(PathBuf);
+/// A file that is removed when dropped.
+pub(crate) struct Scratch(pub(crate) PathBuf);
 
 impl Scratch {
     fn connect(&self) -> rusqlite::Result<Connection> {
@@ -72,7 +76,7 @@ impl View {
     }
 
     /// Copies the view to a file that has no name.
-    pub fn to_file(&self) -> Result<File, Failure> {
+    fn to_file(&self) -> Result<File, Failure> {
         let scratch = self.files.scratch();
         copy_pages(&self.reader, &mut scratch.connect()?)?;
         scratch.connect()?; // takes the copy out of WAL mode, so that reading it needs no further files
@@ -82,26 +86,8 @@ impl View {
 
 impl SnapshotView for View {
     fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
-        stream(self.to_file().map_err(io::Error::other)?, to)
-    }
-}
-
-/// A backup that has passed SQLite's integrity check, and was written by this program.
-pub struct BackupFile<'a>(&'a Path);
-
-impl<'a> BackupFile<'a> {
-    pub fn check(path: &'a Path) -> Result<Self, Failure> {
-        let backup = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-        stored_index(&backup)?;
-        let verdict: String =
-            backup.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0))?;
-        if verdict == "ok" { Ok(Self(path)) } else { Err(verdict.into()) }
-    }
-}
-
-impl SnapshotView for BackupFile<'_> {
-    fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
-        stream(File::open(self.0)?, to)
+        let file = self.to_file().map_err(io::Error::other)?;
+        io::copy(&mut BufReader::with_capacity(BUFFER_BYTES, file), to).map(drop)
     }
 }
 
@@ -140,8 +126,4 @@ fn copy_pages(from: &Connection, to: &mut Connection) -> Result<(), Failure> {
         StepResult::Done => Ok(()),
         other => Err(format!("the database cannot be copied: {other:?}").into()),
     }
-}
-
-fn stream(file: File, to: &mut dyn Write) -> io::Result<()> {
-    io::copy(&mut BufReader::with_capacity(BUFFER_BYTES, file), to).map(drop)
 }

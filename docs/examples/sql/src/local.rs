@@ -145,7 +145,7 @@ pub fn wait_for<T>(
     what: &str,
     mut poll: impl FnMut() -> Result<Option<T>, Failure>,
 ) -> Result<T, Failure> {
-    let deadline = Instant::now() + Duration::from_secs(180);
+    let deadline = Instant::now() + Duration::from_mins(3);
     while Instant::now() < deadline {
         if let Some(found) = poll()? {
             return Ok(found);

@@ -1,5 +1,6 @@
 //! The state machine. A batch of entries is one SQLite transaction, and each entry is a savepoint in it.
 
+use std::fs::File;
 use std::io::Read;
 use std::mem;
 
@@ -36,11 +37,15 @@ pub struct SqlMachine {
     /// Kept to be made again, if a statement rolls the whole transaction back.
     uncommitted: Vec<Change>,
     syncs_each_entry: bool,
+    /// Whether SQLite syncs a commit at present.
+    syncs_commits: bool,
+    is_synced: bool,
+    _lock: File,
 }
 
 impl SqlMachine {
     pub fn open(files: &Files) -> Result<Self, Failure> {
-        files.clear_scratch()?;
+        let lock = files.take()?;
         let database = Database::writer(&files.database())?;
         database.connection.execute_batch(SETUP)?;
         let applied = copy::stored_index(&database.connection)?;
@@ -50,6 +55,9 @@ impl SqlMachine {
             applied,
             uncommitted: Vec::new(),
             syncs_each_entry: false,
+            syncs_commits: false,
+            is_synced: false,
+            _lock: lock,
         })
     }
 
@@ -59,7 +67,13 @@ impl SqlMachine {
         self.sync_commits(true)
     }
 
-    fn sync_commits(&self, on: bool) -> Result<(), Failure> {
+    /// Whether the last commit was synced. The tests' power cuts undo the others.
+    pub const fn is_synced(&self) -> bool {
+        self.is_synced
+    }
+
+    fn sync_commits(&mut self, on: bool) -> Result<(), Failure> {
+        self.syncs_commits = on;
         let mode = if on { "FULL" } else { "NORMAL" };
         Ok(self.database.connection.pragma_update(None, "synchronous", mode)?)
     }
@@ -84,6 +98,7 @@ impl SqlMachine {
 
         self.uncommitted.clear();
         self.applied = index;
+        self.is_synced = self.syncs_commits;
         Ok(())
     }
 
@@ -168,6 +183,7 @@ impl StateMachine for SqlMachine {
     fn restore(&mut self, at: SnapshotId, content: &mut dyn Read) -> Result<(), Failure> {
         copy::restore(&self.files, content, at.index, &mut self.database.connection)?;
         self.applied = at.index;
+        self.is_synced = self.syncs_commits;
         Ok(())
     }
 }

@@ -2,13 +2,11 @@
 
 use std::path::PathBuf;
 
-use oarlock_raftnode::bootstrap::is_initialised;
 use oarlock_raftnode::sessions::{Outcome, Sessions};
-use oarlock_raftnode::storage::WalOptions;
-use oarlock_raftnode::{Config, NodeHandle, NodeSetup, StartMode, StateMachine};
+use oarlock_raftnode::{Config, NodeHandle, NodeSetup, SavedBackup, StartMode};
 
 use crate::Failure;
-use crate::copy::{BackupFile, Files};
+use crate::copy::Files;
 use crate::machine::SqlMachine;
 use crate::sql::Answer;
 
@@ -31,22 +29,7 @@ pub struct Options {
 
 /// Restarts the member. Without data, it joins the cluster of its peers, or bootstraps one with them.
 pub fn start(options: &Options) -> Result<Node, Failure> {
-    // The log comes first: its lock keeps a second process away from the database.
-    let log = WalOptions::new(options.files.log()).open_or_create()?;
-    let is_new = !is_initialised(&log)?;
     let mut machine = SqlMachine::open(&options.files)?;
-    drop(log);
-
-    if is_new && machine.applied_index() > 0 {
-        return Err("the database has data, and the log is gone: \
-                    move the directory aside, remove this member, and start it again"
-            .into());
-    }
-    // Left in a start command, the flag would bring the old backup back once the directories are lost.
-    if !is_new && options.backup.is_some() {
-        return Err("this member has data, so --backup is not used: start without the flag".into());
-    }
-
     if options.syncs_each_entry {
         machine.sync_each_entry()?;
     }
@@ -59,9 +42,8 @@ pub fn start(options: &Options) -> Result<Node, Failure> {
         .builder(move |builder| builder.publish(&name, vec![client_url]));
     Ok(match &options.backup {
         Some(path) => {
-            let mut backup =
-                BackupFile::check(path).map_err(|error| format!("unusable backup: {error}"))?;
-            setup.restore(&options.peers, 0, &mut backup, machine)?
+            let mut backup = SavedBackup::open(path)?;
+            setup.restore(&options.peers, backup.machine_level(), &mut backup, machine)?
         }
         None => setup.start(&options.peers, options.mode, machine)?,
     })

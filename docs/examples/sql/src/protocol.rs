@@ -40,7 +40,7 @@ pub enum Call {
 pub enum Reply {
     Opened(ClientId),
     Answer(Answer),
-    /// A database file of this length follows the line.
+    /// A file of this length follows the line.
     Backup {
         bytes: u64,
     },

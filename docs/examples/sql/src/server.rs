@@ -5,22 +5,22 @@ use std::io::{self, BufReader};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use oarlock_raftnode::ReadError;
-use oarlock_raftnode::error::ChangeMembersError;
-use oarlock_raftnode::membership::{Change, Member};
+use oarlock_raftnode::error::{ChangeMembersError, OperationError};
 use oarlock_raftnode::sessions::{Request, SessionError};
 
 use crate::Failure;
-use crate::copy::{Files, View};
+use crate::copy::Files;
 use crate::member::Node;
 use crate::protocol::{Call, Reply, receive, send};
 use crate::sql::Database;
 
 const MAX_CONNECTIONS: usize = 256;
-const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-const COMPACT_TIMEOUT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
+const TASK_TIMEOUT: Duration = Duration::from_secs(5);
+const COMPACT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Never returns.
 pub fn serve(listener: &TcpListener, node: &Node, files: Files) {
@@ -95,14 +95,20 @@ impl Handler {
                 Reply::Answer(reader.run(&[statement])?)
             }
             Call::Backup => {
-                node.read_index().wait()?;
-                let file = View::open(&self.files)?.to_file()?;
+                let scratch = self.files.scratch();
+                node.save_backup(&scratch.0, TASK_TIMEOUT).wait()?;
+                let file = File::open(&scratch.0)?;
                 let bytes = file.metadata()?.len();
                 self.backup = Some(file);
                 Reply::Backup { bytes }
             }
-            Call::Add { peer_url } => add(node, &peer_url)?,
-            Call::Remove { peer_url } => remove(node, &peer_url)?,
+            Call::Add { peer_url } => {
+                node.invite(peer_url, TASK_TIMEOUT).wait().map(|()| Reply::Done)?
+            }
+            Call::Remove { peer_url } => match node.remove(peer_url, TASK_TIMEOUT).wait() {
+                Ok(()) | Err(OperationError::NoMember { .. }) => Reply::Done, // a call may be repeated
+                Err(error) => return Err(error.into()),
+            },
             Call::Compact => {
                 node.compact_log(node.read_index().wait()?, COMPACT_TIMEOUT).wait()?;
                 Reply::Done
@@ -112,34 +118,11 @@ impl Handler {
     }
 }
 
-fn add(node: &Node, peer_url: &str) -> Result<Reply, Failure> {
-    node.read_index().wait()?; // an earlier attempt may have succeeded
-    if node.cluster().member_by_peer_url(peer_url).is_none() {
-        // The time is part of the id. In milliseconds, so that a member that is replaced at once gets another id.
-        let now = UNIX_EPOCH.elapsed()?.as_millis().try_into()?;
-        node.add_voter(Member::joining([peer_url], now)).wait()?;
-    }
-    Ok(Reply::Done)
-}
-
-fn remove(node: &Node, peer_url: &str) -> Result<Reply, Failure> {
-    node.read_index().wait()?;
-    let cluster = node.cluster();
-    let Some(member) = cluster.member_by_peer_url(peer_url) else { return Ok(Reply::Done) };
-
-    let links = node.status().links;
-    cluster.ready_to_remove(member.id, |other| {
-        let is_connected =
-            links.iter().any(|link| link.id == other.id && link.connected_ms.is_some());
-        other.id == node.id() || is_connected
-    })?;
-    node.change_members(Change::Remove(member.id)).wait()?;
-    Ok(Reply::Done)
-}
-
 fn reply_to_error(error: Failure) -> Reply {
+    use OperationError::{Members, Read};
+
     let may_retry = error.is::<ReadError>()
         || error.downcast_ref().is_some_and(SessionError::may_retry)
-        || matches!(error.downcast_ref(), Some(ChangeMembersError::Propose(_)));
+        || matches!(error.downcast_ref(), Some(Read(_) | Members(ChangeMembersError::Propose(_))));
     if may_retry { Reply::Retry(error.to_string()) } else { Reply::Failed(error.to_string()) }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
 use std::{fs, process, thread};
 
-use oarlock_raftnode::{StateMachine, levels};
+use oarlock_raftnode::{SnapshotView, StateMachine, levels};
 use oarlock_sql::Failure;
 use oarlock_sql::client::Client;
 use oarlock_sql::local::{LocalCluster, wait_for};
@@ -131,7 +131,7 @@ fn a_backup_bootstraps_a_new_cluster_unless_it_is_damaged() -> Result {
     fs::write(&cut, &fs::read(&backup)?[..3 * 4096])?;
     new.start_three(&["--backup", cut.to_str().unwrap()])?;
     for member in 0..3 {
-        assert!(new.failure(member)?.contains("unusable backup"));
+        assert!(new.failure(member)?.contains("damaged or cut off"));
     }
     let restore = ["--backup", backup.to_str().unwrap()];
     for (expected, flags) in [(2, &restore[..]), (3, &[])] {
@@ -142,21 +142,22 @@ fn a_backup_bootstraps_a_new_cluster_unless_it_is_damaged() -> Result {
         }
     }
     new.start(0, &restore)?;
-    assert!(new.failure(0)?.contains("start without the flag"));
+    assert!(new.failure(0)?.contains("holds a member"));
     Ok(())
 }
 
 #[test]
 fn old_or_lost_data_is_refused_with_both_indexes_and_the_member_can_be_replaced() -> Result {
-    let (dir, mut cluster) = with_counter(&[])?;
-    let (files, old) = (cluster.files(2), dir.path().join("old"));
-    cluster.client([2]).backup(&old)?;
+    let (_dir, mut cluster) = with_counter(&[])?;
+    let (files, mut old) = (cluster.files(2), Vec::new());
+    counter(&cluster, 2)?;
+    oarlock_sql::copy::View::open(&files)?.write_to(&mut old)?;
     add_one(&mut cluster.client([2]))?;
     compact(&cluster)?;
     let head = cluster.client([2]).status()?["snapshot_index"].clone();
     cluster.kill(2);
 
-    for content in [fs::read(old)?, Vec::new()] {
+    for content in [old, Vec::new()] {
         drop(SqlMachine::open(&files)?); // closing removes SQLite's WAL
         fs::write(files.database(), content)?;
         let applied = SqlMachine::open(&files)?.applied_index();

@@ -88,7 +88,7 @@ impl Start {
     /// Whether the process repairs itself in place of an exit, and waits for a majority that would admit it.
     fn awaits_majority(&self) -> bool {
         self.exit_code.is_none()
-            && self.log.lines().last().is_some_and(|line| line.contains("no majority runs"))
+            && self.log.lines().last().is_some_and(|line| line.contains("no majority answers"))
     }
 
     fn differences(&self) -> impl Iterator<Item = &'static Difference> {
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_repair_may_wait_only_without_a_majority() {
-        let log = "no majority runs".to_owned();
+        let log = "no majority answers".to_owned();
         let waits = vec![Start { facts: [Fact::Wiped].into(), log, exit_code: None }];
         let most = End { starts: vec![waits.clone(), waits.clone(), Vec::new()], ..End::default() };
         assert!(is_excused(&[0, 1, 2], &most));

@@ -11,9 +11,7 @@ use super::{history::NO_SPACE, *};
 use crate::replica::quota::used_bytes;
 
 async fn start() -> Served {
-    let served =
-        Served::start(RequestLimits { max_request_bytes: 1 << 20, max_txn_ops: 9, ..LIMITS }).await;
-    served
+    Served::start(RequestLimits { max_request_bytes: 1 << 20, max_txn_ops: 9, ..LIMITS }).await
 }
 
 fn put_op(key: &str, bytes: usize) -> Op {

@@ -1,6 +1,6 @@
 //! The stream of renewals: its limits, its errors, and its share of a thread.
 
-use std::{convert::Infallible, future::poll_fn, pin::pin, task::Poll};
+use std::{future::poll_fn, pin::pin, task::Poll};
 
 use axum::body::{Body, HttpBody};
 use oarlock_etcd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
@@ -110,7 +110,7 @@ async fn a_stream_that_always_has_renewals_lets_other_tasks_run() {
     let backups = Backups::new("unused".into());
     let api = Api::new(fake.clone(), LIMITS, stream_shutdown, backups, fake.user_access());
 
-    let requests = tokio_stream::once(Ok::<_, Infallible>(Bytes::from(renewal(1).repeat(100_000))));
+    let requests = tokio_stream::once(Ok::<_, !>(Bytes::from(renewal(1).repeat(100_000))));
     let request = axum::http::Request::new(Body::from_stream(requests));
     let mut answers = pin!(api.lease_keep_alive(request).await.into_body());
 

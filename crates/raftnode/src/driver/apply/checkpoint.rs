@@ -9,7 +9,7 @@ use oarlock_core::util::failpoint::fail_point;
 use oarlock_core::util::failpoint::injected;
 
 use super::handoff::ApplyQueue;
-use crate::driver::requests::backup::{Backup, BackupRequest};
+use crate::driver::requests::backup::{Backup, BackupKind, BackupRequest};
 use crate::driver::snapshots;
 
 impl<R: Send + 'static> ApplyQueue<R> {
@@ -43,11 +43,9 @@ impl<R: Send + 'static> ApplyQueue<R> {
         if let Some((position, request)) = self.due_backup() {
             self.backups.remove(position);
             self.gave_backup = true;
-            let view = match self.shared.service_state() {
-                Some(state) => state.frame_backup(view, self.machine_level),
-                None => view,
-            };
-            request.resolve(Ok(Backup::new(self.applier.index(), self.machine_level, view)));
+            let is_service = self.shared.service.is_some();
+            let kind = if is_service { BackupKind::Service } else { BackupKind::Node };
+            request.resolve(Ok(Backup::new(kind, self.applier.index(), self.machine_level, view)));
         } else if self.may_replace_log() {
             self.write(Some(view));
         }

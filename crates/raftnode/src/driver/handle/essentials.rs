@@ -92,9 +92,7 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// next member, call [`until_voter`](Self::until_voter). If the member never becomes a voter,
     /// [`Status::links`](crate::status::Status::links) says whether it is connected, or why it is refused.
     ///
-    /// With `NodeSetup`, this needs no setting. With [`NodeBuilder`](crate::NodeBuilder), it needs library level 3:
-    /// start every member with [`Config::max_levels`](crate::Config::max_levels) at
-    /// [`Levels::ALL`](crate::Levels::ALL).
+    /// [`Cluster::new_member`] makes a `member`. [`invite`](Self::invite) does that for you, and can be repeated.
     pub fn add_voter(&self, member: Member) -> Pending<Arc<Cluster>, ChangeMembersError> {
         self.request_change(ChangeRequest::add_future_voter(member))
     }
@@ -102,19 +100,9 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// Adds, promotes or removes a member. Resolves when the change is applied on this node and the next one can be
     /// proposed. A leader that is to be removed transfers its leadership first.
     ///
-    /// ```
-    /// use oarlock_raftnode::{NodeHandle, membership::Change};
-    ///
-    /// fn remove(node: &NodeHandle<u64>, url: &str) -> Result<(), Box<dyn std::error::Error>> {
-    ///     let id = node.cluster().member_by_peer_url(url).ok_or("no member has this URL")?.id;
-    ///     node.change_members(Change::Remove(id)).wait()?;
-    ///     Ok(())
-    /// }
-    /// ```
-    ///
     /// Add a member with [`add_voter`](Self::add_voter), or as a learner that you promote after
     /// [`until_caught_up`](Self::until_caught_up). A voter counts for the majority even if it is far behind or was
-    /// never started, and this method does not check that. To make etcd's checks, first call
+    /// never started, and this method does not check that, as [`remove`](Self::remove) does. For etcd's checks, call
     /// [`Cluster::ready_to_promote`], [`ready_to_remove`](Cluster::ready_to_remove) and
     /// [`ready_to_add_voter`](Cluster::ready_to_add_voter).
     ///

@@ -1,9 +1,13 @@
-//! Hooks for tests, which rustdoc does not show.
+//! Hooks for tests and for hosts, which rustdoc does not show.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raft::eraftpb::Message;
 
 use super::NodeHandle;
 use crate::driver::inbox::input::Data;
+use crate::driver::requests::waiters::WaiterTable;
 
 impl<R: Send + 'static> NodeHandle<R> {
     /// Lets `ticks` heartbeat intervals pass at once. With [lease reads](crate::Config::lease_reads), this does nothing
@@ -27,6 +31,21 @@ impl<R: Send + 'static> NodeHandle<R> {
         if let Some(transport) = self.shared().transport.get() {
             transport.resume();
         }
+    }
+
+    /// Followers that answer this leader's heartbeats but accept no entries, and for how long. Empty on other nodes.
+    #[doc(hidden)]
+    pub fn followers_stuck(&self) -> BTreeMap<u64, Duration> {
+        let shared = self.shared();
+        shared.read(|published| {
+            published.stuck.iter().map(|(id, since)| (*id, shared.now() - *since)).collect()
+        })
+    }
+
+    /// Proposals of this node that wait for their result.
+    #[doc(hidden)]
+    pub fn proposals_pending(&self) -> usize {
+        self.node.waiters.len()
     }
 
     /// Passes the node a message from `from` that did not arrive through the transport. The message is validated like

@@ -19,17 +19,13 @@ impl<R: Send + 'static> NodeHandle<R> {
     ///
     /// Another member may lead in a later term as soon as this resolves. So do not act on the term alone: pass it to
     /// [`propose_in_term`](Self::propose_in_term), or send it to other systems as a fencing token, so that they refuse
-    /// requests of an earlier term.
+    /// requests of an earlier term. Tokens compare only within one group, and need 64 bits: after a restore or a rescue
+    /// by `NodeSetup` or a host, terms go on from the clock's seconds since 1970, so that they do not fall.
     ///
     /// Fails with [`ReadError::NotLeader`] at once on a member that does not lead, and as soon as a leader loses the
     /// leadership. Calls that wait together share one round.
     pub fn confirm_leadership(&self) -> Pending<u64, ReadError> {
-        self.confirm_leadership_by(self.deadline())
-    }
-
-    /// As [`confirm_leadership`](Self::confirm_leadership), with a deadline of its own.
-    pub fn confirm_leadership_by(&self, deadline: Instant) -> Pending<u64, ReadError> {
-        self.read(deadline, ReadKind::Leadership)
+        self.read(self.deadline(), ReadKind::Leadership)
     }
 
     /// Proposes `data` for one term only. The proposal has an effect only if this member appends it as the leader of

@@ -33,15 +33,10 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// [`StateMachine::snapshot`](crate::StateMachine::snapshot), which may be called while the view of a regular
     /// snapshot is still being written. Log and snapshots stay as they are.
     ///
-    /// ```
-    /// # use oarlock_raftnode::{NodeHandle, SnapshotView};
-    /// # use std::{fs::File, io::BufWriter, time::Duration};
-    /// fn back_up(node: &NodeHandle<u64>) -> Result<(), Box<dyn std::error::Error>> {
-    ///     let mut file = BufWriter::new(File::create("the.backup")?);
-    ///     node.backup(Duration::from_secs(10)).wait()?.write_to(&mut file)?;
-    ///     Ok(file.into_inner()?.sync_all()?)
-    /// }
-    /// ```
+    /// To write a checked file in one call, use `save_backup`.
+    ///
+    /// A restored cluster keeps the sessions, but its log begins again. A new session ends a restored one that was
+    /// opened at the same index, whose client then gets an error, and opens another.
     pub fn backup(&self, timeout: Duration) -> Pending<Backup, WaitError> {
         let (resolver, pending) = pending();
         let deadline = self.shared().after(timeout);

@@ -21,16 +21,12 @@ impl<R: Send + 'static> NodeHandle<R> {
     /// This does not check that a majority of the remaining voters is running, so call [`Cluster::ready_to_remove`]
     /// first. While the cluster has its limit of learners, the demotion is refused with
     /// [`TooManyLearners`](crate::membership::ChangeError::TooManyLearners).
-    ///
-    /// Needs library level 3, as [`add_voter`](Self::add_voter) does.
     pub fn demote(&self, id: u64) -> Pending<Arc<Cluster>, ChangeMembersError> {
         self.request_change(ChangeRequest::demote(id))
     }
 
     /// Publishes this member's priority as a leader and its labels, which every member then finds in
     /// [`Cluster::profile`]. The node retries until the cluster has them, whatever this call returns.
-    ///
-    /// Needs library level 3, as [`add_voter`](Self::add_voter) does.
     pub fn publish_profile(&self, profile: Profile) -> Pending<Arc<Cluster>, ChangeMembersError> {
         *self.shared().profile.lock() = Some(profile.clone());
         self.propose_update(AttributeUpdate::Profile { member: self.id(), profile })

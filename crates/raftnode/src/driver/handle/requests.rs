@@ -93,11 +93,6 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.read(self.deadline(), ReadKind::Lease)
     }
 
-    /// As [`read_lease`](Self::read_lease), with a deadline of its own.
-    pub fn read_lease_by(&self, deadline: Instant) -> Pending<u64, ReadError> {
-        self.read(deadline, ReadKind::Lease)
-    }
-
     pub(super) fn read(&self, deadline: Instant, kind: ReadKind) -> Pending<u64, ReadError> {
         let (resolver, pending) = pending();
         let read = Data::Read { resolver, deadline, kind };

@@ -144,7 +144,7 @@ mod tests {
     use super::*;
     use crate::driver::inbox::Bursts;
 
-    const HOUR: Duration = Duration::from_secs(3600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     /// A node whose thread sleeps for an hour, and whose iterations call `in_iteration`.
     struct ParkedNode {

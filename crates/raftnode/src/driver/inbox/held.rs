@@ -96,7 +96,7 @@ mod tests {
     use crate::driver::requests::proposal::Proposal;
     use crate::waiter::pending;
 
-    const HOUR: Duration = Duration::from_secs(3600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     const fn id(sequence: u64) -> ProposalId {
         ProposalId { origin: 1, incarnation: 1, sequence }

@@ -153,7 +153,7 @@ impl Node {
                 self.shared.counters.messages_refused.add(1);
                 let now = self.shared.now();
                 let is_log_due =
-                    self.refused_logged.is_none_or(|last| now - last > Duration::from_secs(60));
+                    self.refused_logged.is_none_or(|last| now - last > Duration::from_mins(1));
                 if refused.is_fault() && is_log_due {
                     self.refused_logged = Some(now);
                     let sender = self.shared.member_label(from);

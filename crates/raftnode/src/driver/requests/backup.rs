@@ -12,6 +12,14 @@ use parking_lot::Mutex;
 
 use crate::waiter::Resolver;
 
+mod frame;
+pub use frame::{BackupKind, SavedBackup};
+
+#[cfg(feature = "wal")]
+mod file;
+#[cfg(feature = "wal")]
+pub use file::place_outside;
+
 /// The whole state of a node's state machine after one entry, from [`NodeHandle::backup`](crate::NodeHandle::backup).
 ///
 /// [`write_to`](SnapshotView::write_to) writes what [`StateMachine::restore`](crate::StateMachine::restore) reads, on
@@ -20,6 +28,7 @@ use crate::waiter::Resolver;
 /// The call fails if a write has failed, whatever the view returns. It also fails if the view writes nothing, although
 /// it had bytes in an earlier call.
 pub struct Backup {
+    kind: BackupKind,
     index: u64,
     machine_level: u32,
     view: Box<dyn SnapshotView>,
@@ -27,8 +36,14 @@ pub struct Backup {
 }
 
 impl Backup {
-    pub(crate) fn new(index: u64, machine_level: u32, view: Box<dyn SnapshotView>) -> Self {
-        Self { index, machine_level, view, had_bytes: false }
+    #[doc(hidden)]
+    pub fn new(
+        kind: BackupKind,
+        index: u64,
+        machine_level: u32,
+        view: Box<dyn SnapshotView>,
+    ) -> Self {
+        Self { kind, index, machine_level, view, had_bytes: false }
     }
 
     /// The last entry that the backup contains.
@@ -43,10 +58,12 @@ impl Backup {
     pub const fn machine_level(&self) -> u32 {
         self.machine_level
     }
-}
 
-impl SnapshotView for Backup {
-    fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
+    fn write_framed(&mut self, to: &mut dyn Write) -> io::Result<()> {
+        self.kind.write(self.machine_level, to, |to| self.write_content(to))
+    }
+
+    fn write_content(&mut self, to: &mut dyn Write) -> io::Result<()> {
         let mut writer = ViewWriter::new(to);
         let written = writer.write_view(&mut *self.view);
         self.had_bytes |= writer.is_used();
@@ -58,6 +75,15 @@ impl SnapshotView for Backup {
             ));
         }
         Ok(())
+    }
+}
+
+impl SnapshotView for Backup {
+    fn write_to(&mut self, to: &mut dyn Write) -> io::Result<()> {
+        match self.kind {
+            BackupKind::Node => self.write_content(to),
+            BackupKind::Service => self.write_framed(to), // a service restores only whole files
+        }
     }
 
     fn fault(&self) -> Option<String> {

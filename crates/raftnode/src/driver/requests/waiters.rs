@@ -560,7 +560,7 @@ mod tests {
     #[test]
     fn deadlines_of_what_was_answered_do_not_pile_up() {
         let waiters: Waiters<()> = waiters();
-        let late = Instant::now() + Duration::from_secs(60);
+        let late = Instant::now() + Duration::from_mins(1);
         let (resolver, _stays) = pending();
         waiters.register(ID, late, (1, MAX_BYTES), Waiter::Apply(resolver));
         for sequence in 2..10 * STALE_DEADLINES as u64 {

@@ -23,7 +23,7 @@ use crate::log;
 
 /// How long a received snapshot waits until older entries are applied. By default, its sender waits as long for an
 /// answer (`TcpOptions::snapshot_timeout`).
-const ACCEPT_TIMEOUT: Duration = Duration::from_secs(120);
+const ACCEPT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The pause between two offers of a waiting snapshot to raft. It also limits how long a stopping node waits.
 const OFFER_INTERVAL: Duration = Duration::from_millis(50);

@@ -47,6 +47,12 @@ impl NodeState {
         }
     }
 
+    /// See [`NodeBuilder::data_dir`](crate::NodeBuilder::data_dir).
+    #[cfg(feature = "wal")]
+    pub(crate) fn data_dir(&self) -> Option<&std::path::Path> {
+        self.membership_check()?.dir.as_deref()
+    }
+
     /// Lets [`ask_node`](Self::ask_node) run the event loop of a hosted node.
     pub(crate) fn set_hosted_loop(&self, hosted_loop: Weak<dyn EventLoop>) {
         if let NodeKind::Hosted { event_loop, .. } = &self.kind {

@@ -41,7 +41,7 @@ pub(super) struct MembershipCheck {
     commit: u64,
     /// The members to ask until the log lists this one.
     contacts: Vec<Member>,
-    dir: Option<PathBuf>,
+    pub(super) dir: Option<PathBuf>,
     derived_url: Option<DerivedUrl>,
     /// Whether the transport has no queries.
     is_unsupported: AtomicBool,

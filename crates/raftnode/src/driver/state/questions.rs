@@ -400,7 +400,7 @@ mod tests {
     fn questions_that_wait_are_bounded() {
         let questions = OutgoingQuestions::new(Duration::from_secs(1));
         let now = Instant::now();
-        let later = now + Duration::from_secs(60);
+        let later = now + Duration::from_mins(1);
         let ask = |bytes: usize| {
             let (resolver, answer) = pending();
             questions.register(vec![0; bytes].into(), now, later, 3, resolver);

@@ -6,8 +6,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use oarlock_core::ApplyError;
 use oarlock_core::driver::Hashes;
-use oarlock_core::{ApplyError, SnapshotView};
 use parking_lot::Mutex;
 
 /// Computes the hashes of a state as it was. `None` if it has none.
@@ -26,9 +26,6 @@ pub trait ServiceState: Send + Sync {
 
     /// Whether a snapshot may replace the log now.
     fn may_snapshot(&self) -> bool;
-
-    /// Turns the view of a snapshot at this machine `level` into that of a backup.
-    fn frame_backup(&self, view: Box<dyn SnapshotView>, level: u32) -> Box<dyn SnapshotView>;
 
     /// The replay will be checked at this entry, which is known to be committed.
     fn expect_replay_check(&self, index: u64);

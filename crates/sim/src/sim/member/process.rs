@@ -215,10 +215,16 @@ impl<M: StateMachine> Node<M> {
         id
     }
 
-    /// A hash of what a snapshot would hold.
+    /// A hash of what a snapshot would hold. Equal databases may have different files, so their fingerprint counts.
     pub(crate) fn snapshot_digest(&mut self, states: &mut States) -> Result<u64, Error> {
+        let state = &mut self.machine.state;
+        let fingerprint = if state.keeps_own_data() { state.fingerprint() } else { None };
+
         let mut content = Vec::new();
-        self.machine.state.snapshot()?.write_to(&mut content)?;
+        match fingerprint.and_then(|compute| compute()) {
+            Some(number) => content.extend(format!("fingerprint {number:x}").bytes()),
+            None => state.snapshot()?.write_to(&mut content)?,
+        }
         Ok(states.add(self.id, self.applied().index, content))
     }
 

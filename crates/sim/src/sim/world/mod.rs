@@ -127,7 +127,9 @@ impl<'a, M: StateMachine> World<'a, M> {
         let faults = case.faults.clone().unwrap_or_default();
         let config = draw_config(case.seed, &faults);
 
-        let machine_level = (setup.machine)().max_level();
+        let open = setup.open_data.as_ref();
+        let machine_level =
+            open.map_or_else(&setup.machine, |open| open(super::DataFile::new())).max_level();
         let upgrades = Upgrades::new(seed.named("upgrades"), machine_level);
         let has_crashes = faults.contains(&Fault::Crash);
         let features = Features::new(seed.named("features"), setup.has_all_features, has_crashes);

@@ -41,7 +41,8 @@ impl<M: StateMachine> World<'_, M> {
         let tail = if random.coin() { UncommittedTail::Keep } else { UncommittedTail::Discard };
         if let Some(member) = self.cluster.members.get_mut(&id) {
             let again = member.host.rescue.is_some();
-            member.host.rescue = Some(Standalone { tail, keep_cluster_id, again, applied: None });
+            member.host.rescue =
+                Some(Standalone { keep_cluster_id, again, ..Standalone::new(tail) });
         }
 
         self.outcome.rescues += 1;

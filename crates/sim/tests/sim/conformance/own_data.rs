@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
-use oarlock_core::{ApplyError, Committed, RestoreError, SnapshotView, StateMachine};
+use oarlock_core::{ApplyError, Committed, Fingerprint, RestoreError, SnapshotView, StateMachine};
 use oarlock_logstore::SnapshotId;
 use oarlock_logstore::testing::Check;
 use oarlock_sim::{MachineFixture, state_machine, state_machine_checks};
@@ -18,19 +18,24 @@ enum Bug {
     SyncsOnlyForANewIndex,
     CommitsWithoutIndex,
     RestoresTheIndexOfTheContent,
+    /// The same, in a database that loses an unsynced commit at any restart.
+    RestoresAnotherIndexWithoutSync,
+    FingerprintsItsIndex,
     RestoresInTwoCommits,
     FixtureHasOneFile,
     /// As a wrapper that forwards only the required methods.
     HidesItsData,
 }
 
-const BUGS: [(&str, Bug); 8] = [
+const BUGS: [(&str, Bug); 10] = [
     ("the fixture's machines share no data", Bug::FixtureHasOneFile),
     ("a flush stores its index", Bug::FlushIgnoresItsIndex),
     ("flushed data survives a crash", Bug::NeverSyncs),
     ("flushed data survives a crash", Bug::SyncsOnlyForANewIndex),
     ("data and index are committed together", Bug::CommitsWithoutIndex),
     ("a restore stores its index", Bug::RestoresTheIndexOfTheContent),
+    ("a restore stores its index", Bug::RestoresAnotherIndexWithoutSync),
+    ("equal states have one fingerprint", Bug::FingerprintsItsIndex),
     ("a restore is one atomic step", Bug::RestoresInTwoCommits),
     ("data that outlasts a restart has an index", Bug::HidesItsData),
 ];
@@ -81,7 +86,9 @@ impl StateMachine for Database {
             self.synced = self.committed;
         }
         self.committed.index = match self.bug {
-            Some(Bug::RestoresTheIndexOfTheContent) => index.parse()?,
+            Some(Bug::RestoresTheIndexOfTheContent | Bug::RestoresAnotherIndexWithoutSync) => {
+                index.parse()?
+            }
             _ => at.index,
         };
         Ok(())
@@ -89,6 +96,12 @@ impl StateMachine for Database {
 
     fn applied_index(&self) -> u64 {
         if self.keeps_own_data() { self.committed.index } else { 0 }
+    }
+
+    fn fingerprint(&mut self) -> Option<Fingerprint> {
+        let Data { sum, index } = self.committed;
+        let number = if self.bug == Some(Bug::FingerprintsItsIndex) { sum + index } else { sum };
+        Some(Box::new(move || Some(number)))
     }
 
     fn keeps_own_data(&self) -> bool {
@@ -134,6 +147,9 @@ impl MachineFixture for Fixture {
     }
 
     fn reopen(&mut self, machine: Database) -> Option<Database> {
+        if self.0 == Some(Bug::RestoresAnotherIndexWithoutSync) {
+            return self.crash(machine);
+        }
         let shares = self.0 == Some(Bug::FixtureHasOneFile);
         Some(if shares { Database { committed: ONE_FILE.get(), ..machine } } else { machine })
     }

@@ -278,7 +278,7 @@ impl World {
         let tail =
             if self.random.coin() { UncommittedTail::Keep } else { UncommittedTail::Discard };
         let (at, options) =
-            (self.homes[&id], Standalone { tail, keep_cluster_id, again: true, applied: None });
+            (self.homes[&id], Standalone { keep_cluster_id, again: true, ..Standalone::new(tail) });
         self.mount(at, Some(source));
         self.order_rescue(at, Rescue { options, asks: false });
         (self.label(at) != Some(history)).then_some(())

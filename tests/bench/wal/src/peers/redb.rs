@@ -1,4 +1,4 @@
-//! redb 3, at its defaults: the index is the key. Its reads do not look at the payload.
+//! redb, at its defaults: the index is the key. Its reads do not look at the payload.
 
 use std::ops::Range;
 use std::path::Path;

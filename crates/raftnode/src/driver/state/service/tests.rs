@@ -16,9 +16,6 @@ impl ServiceState for Findings {
     fn may_snapshot(&self) -> bool {
         true
     }
-    fn frame_backup(&self, view: Box<dyn SnapshotView>, _: u32) -> Box<dyn SnapshotView> {
-        view
-    }
     fn expect_replay_check(&self, _: u64) {}
     fn replay_differs(&self, _: u64) -> Result<(), ApplyError> {
         Ok(())
