@@ -40,6 +40,7 @@ pub(crate) fn decide<E>(
     // A late founder need not listen, because the cluster exists without it.
     let running = answers.iter().filter(|answer| matches!(answer, Answer::Member(_))).count();
     let is_late = quorum::is_majority(running, planned.members().len());
+    // A member that awaits its rescue or its repair has queried this one, so the cluster's data still exists (M9).
     if evidence.survivor_asked.is_some() && !is_late {
         return wait(Unwelcome::peer_has_data(None));
     }

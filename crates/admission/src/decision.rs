@@ -201,10 +201,13 @@ impl Founder {
                 mismatches += usize::from(!self.is_predecessor(known) && !may_follow);
             }
         }
+        // A mismatch refuses the founder only if all its peers belong to a cluster that is not about to be replaced.
         if mismatches > 0 && mismatches == answers.len() {
             return Err(Unwelcome::ClusterIdMismatch { ours: self.cluster.id() });
         }
 
+        // Once another cluster has answered, a silent peer may belong to it. So the founder waits until all peers
+        // answer as fellow founders (M13).
         let Some(theirs) = self.other_cluster else { return Ok(None) };
         if answers.iter().all(|answer| self.is_fellow(answer)) {
             return Ok(None);

@@ -95,6 +95,8 @@ impl RunningMember {
         let listed = known.member(expected)?;
         let [by_default, by_listed] =
             [&url.default_urls, &listed.peer_urls].map(|urls| member_id(urls, &url.token, None));
+        // A server that derives its peer URL may have got other ids before. So the ids of the default URL, and of the
+        // URLs that the dialler lists for it, count too (M9).
         let is_candidate = [self.id, by_default, by_listed].contains(&expected);
 
         let may_be_founder =
@@ -190,6 +192,8 @@ impl RunningMember {
     /// # Errors
     /// The member has to end.
     pub fn check(&self, answers: &BTreeMap<u64, Cluster>) -> Result<BTreeSet<u64>, Unwelcome> {
+        // This ends even a member with a majority, since two clusters would otherwise acknowledge writes (M14). Only a
+        // listed peer is heard, so a rehearsal at other addresses stops no member.
         if let Some((&by, _)) =
             answers.iter().find(|(peer, known)| self.is_left_out_by(**peer, known))
         {
@@ -210,6 +214,7 @@ impl RunningMember {
             .filter(|(peer, _)| self.voters.contains(peer) && self.must_heed(&answers[peer]))
             .map(|(_, reason)| reason)
             .collect();
+        // These objections end the member only if the other voters cannot form a majority.
         let most_accept = quorum::is_majority(self.voters.len() - reasons.len(), self.voters.len());
         if let Some(&reason) = reasons.first()
             && !most_accept

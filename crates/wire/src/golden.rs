@@ -40,7 +40,7 @@ fn head() -> SnapshotHead {
     SnapshotHead::new(mark, cluster, window, directory_ids)
 }
 
-/// At levels 0 and 0 every member reads what preview 1 wrote, and preview 1 what every member writes.
+/// At levels 0.0 every version reads and writes the same bytes, so the head stays at version 1 (L9).
 #[test]
 fn a_snapshot_head_without_levels_is_of_version_1() {
     let head = head();

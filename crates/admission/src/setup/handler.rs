@@ -348,10 +348,12 @@ impl Replacement {
             return Err(format!("the member at {urls} has to catch up first, or be removed"));
         }
 
+        // This member must be connected to a majority of the remaining voters, or the removal would stop the cluster.
         let ready = cluster.ready_to_remove(old.id, runs);
         ready.map_err(|error| format!("the earlier member cannot be removed: {error}"))?;
         let mut rest = cluster.clone();
         rest.apply(&Change::Remove(old.id)).map_err(|error| error.to_string())?;
+        // The successor begins as a learner. Without room for it, the removal would only shrink the cluster.
         check_room(&rest, limit)?;
         Ok(Self { old: old.id, is_voter: old.is_voter() || cluster.awaits_promotion(old.id), rest })
     }

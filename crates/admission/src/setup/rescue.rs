@@ -204,12 +204,15 @@ impl StartingMember<'_> {
         let is_alone = Survivors::default().have_majority(own);
         let is_repeated = earlier.is_some();
         let guard = self.intent.rescue_guard;
+        // `NodeSetup` only restarts a sole voter. The server rescues it, after the check for an old copy below (M18).
         let only_restarts_alone = is_repeated || guard == RescueGuard::AwaitMajority;
         if is_alone && only_restarts_alone {
             return Ok(RescueNeed::Alone);
         }
 
         let survivors = self.gather_survivors(own, is_repeated).await?;
+        // A member at URLs that its log does not record may be a copy, which would take its original's place. It proves
+        // otherwise by reaching itself at a recorded URL.
         let may_be_copy =
             guard == RescueGuard::Ignore && own.is_elsewhere(&self.intent) && !survivors.is_at_home;
         let need = if is_repeated && survivors.have_majority(own) {
@@ -320,6 +323,7 @@ impl StartingMember<'_> {
         if let Some(url) = survivors.rescued {
             return Err(SetupError::RescuedElsewhere { url });
         }
+        // Members that start late look like lost ones, so an order that was left in the program must not rescue.
         if let Some(marker) = earlier {
             return Err(SetupError::RescueRepeated { marker: marker.to_owned() });
         }
@@ -370,6 +374,8 @@ impl StartingMember<'_> {
 
 /// Warns of each peer whose name could not be resolved. It counts as silent, although it may run.
 fn warn_of_unresolved(peers: &[Peer]) {
+    // The name of a lost machine often goes with it, and common resolvers report an unknown name as a temporary failure
+    // too. So a rescue goes ahead during an outage of the name server, as it does behind a partition (M18).
     for peer in peers {
         if let Err(QueryError::Unreachable { url, source }) = &peer.answer
             && source.kind() == io::ErrorKind::NotFound

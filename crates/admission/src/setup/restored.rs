@@ -45,6 +45,7 @@ impl StartingMember<'_> {
                 self.learn_diallers(&evidence, &mut diallers, urls);
             }
 
+            // Any process can dial, so an unlisted peer counts only while a majority of its voters answers (M3).
             let counted = self.present_or_restarting(&evidence).filter(|peer| {
                 let is_self = LogEnd::told_by(peer).is_some_and(|end| end.nonce == nonce);
                 let is_listed = peer.is_at(&listed) && !is_self;
@@ -136,6 +137,8 @@ fn is_rival(peer: &Peer, ours: &Cluster, is_rescue: bool) -> bool {
         return false;
     }
 
+    // An address holds one member at a time. So two clusters can serve together only if there are enough addresses for
+    // both majorities.
     let is_ours = |url: &String| ours.member_by_peer_url(url).is_some();
     let elsewhere = theirs.voters().filter(|voter| !voter.peer_urls.iter().any(is_ours)).count();
     let needed = quorum::size(ours.voters().count()) + quorum::size(theirs.voters().count());

@@ -36,14 +36,21 @@ pub struct Start<'a, P: Program> {
     member: StartingMember<'a>,
     program: &'a mut P,
     disk: Disk,
+    // `directory` and `progress` are all that the plan sees besides the intent. The `Option`s below hold what one step
+    // leaves for a later one, and the plan never chooses the later step first.
     directory: Directory,
     progress: Progress,
+    // Set by `OpenLog` or `CreateLog`. A report of damage closes the log, so that a repair can move it.
     log: Option<WalStore>,
+    // Read from the log before a rescue, and taken by the check `NeedsRescue` or `IsOriginal`.
     survivor: Option<Survivor>,
+    // Set by the check `ConfirmOwner`, and taken by `Replace`.
     claim: Option<Claim>,
     /// The id of the cluster that the peers have let this member bootstrap.
     admitted_cluster: Option<u64>,
+    // Set by `Boot`, and taken by `Run`.
     recovered: Option<Recovered>,
+    // Set together with `progress.fault`. It stays until the data is set aside, or the start is refused.
     damage: Option<Damage<P::Error>>,
     may_be_misplaced: bool,
     respellings: usize,
@@ -339,6 +346,7 @@ impl<'a, P: Program> Start<'a, P> {
             StartCheck::ConfirmOwner => {
                 let damage = self.damage.as_ref().expect(IN_ORDER);
                 let claim = Claim::read(disk, damage.fault, &damage.text)?;
+                // A damaged log cannot say whose it is, so a peer has to confirm the ids in the file `owner` (M22).
                 progress.confirmed = Some(member.confirm_owner(&claim).await?);
                 self.claim = Some(claim);
             }
@@ -401,6 +409,7 @@ impl<'a, P: Program> Start<'a, P> {
         match &marker {
             Marker::RescueOrdered => markers.mark_rescue()?,
             Marker::RescueBegins(former_urls) => {
+                // The old majority would confirm the old owner, and a repair would then undo the rescue.
                 markers.suspend_repairs()?;
                 if intent.rescue_guard == RescueGuard::AwaitMajority {
                     markers.set_former_urls(former_urls)?;
@@ -427,6 +436,7 @@ impl<'a, P: Program> Start<'a, P> {
     }
 
     fn set_aside(&mut self) -> Result<(), FileError> {
+        // The member's removal is committed by now (M22). The start begins anew, on an empty directory.
         self.damage = None;
         self.disk.set_aside()?;
         self.disk = self.program.disk();

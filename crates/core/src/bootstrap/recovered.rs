@@ -151,6 +151,14 @@ impl Recovered {
         self.level_upgrades.in_log().higher(self.joined_levels)
     }
 
+    // Three tests ask whether this member is alone. They differ because each guards another decision:
+    // - `is_sole_founder` lets a running member be stopped as a duplicate (M9). That must never end a real cluster, so
+    //   it excludes a restored member, and one with any later change of the members, even an uncommitted one.
+    // - `has_always_been_alone` makes a server ask its list at a restart (M25). A restored member could serve beside
+    //   another history too, so it counts.
+    // - `is_unelected_sole_founder` holds back the first campaign for the founding delay (M9). It ends with the first
+    //   election, so that later restarts do not wait.
+
     /// Whether this member has bootstrapped an empty cluster alone, and has always been alone.
     #[must_use]
     pub fn is_sole_founder(&self) -> bool {

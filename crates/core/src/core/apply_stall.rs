@@ -72,6 +72,7 @@ impl Core {
             return;
         }
 
+        // A successor must have applied all that is pending here, because the same entry may be slow on every member.
         let needed = handed.max(self.applied + 1);
         // No proposal is appended during a transfer, so a voter that did not take over is not asked again at once.
         let successor = self.successor_among(|id| {

@@ -108,6 +108,7 @@ struct Suspension {
 
 impl Suspension {
     fn begin(&mut self) {
+        // Failures in a row suspend the wait for 3, 15, 63 and then 255 batches.
         self.length = MAX_SUSPENSION.min(4 * self.length + 3);
         self.left = self.length;
     }
@@ -164,6 +165,7 @@ impl Waiting {
     }
 
     fn bytes_that_may_wait(proposals: &Proposals) -> Option<usize> {
+        // A full batch, a change of the members, or a forwarded proposal (below) ends the hold.
         if !proposals.changes.is_empty() || proposals.waiting.len() >= MAX_HELD {
             return None;
         }
@@ -273,12 +275,15 @@ impl GroupCommit {
     }
 
     fn wait_for_sync(&mut self, batch: Batch, waiting: Waiting, now: Duration) -> Option<Hold> {
+        // A lone caller has a single command in flight, and must never wait for another caller (O35).
         let is_lone = batch.commands == 1 && waiting.count == 0;
         if is_lone || batch.is_overdue {
             return None;
         }
 
         let until = batch.appended_at + MIN_SYNC_WAIT.max(2 * self.usual_sync);
+        // A full batch or another kind of proposal during the sync suspends all waits. So group commit is mostly off
+        // while the followers have callers too.
         let Some(hold) = waiting.hold(MAX_HELD, until) else {
             self.suspend(Callers::Unknown);
             return None;
@@ -351,6 +356,7 @@ impl GroupCommit {
 
         self.phase = Phase::Idle;
         self.missed_commits = self.missed_commits.saturating_add(1);
+        // Commits that keep coming late show distant followers, which gain more from pipelining.
         if self.missed_commits >= MAX_MISSED_COMMITS {
             self.without_commits.begin();
         }

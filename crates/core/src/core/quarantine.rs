@@ -72,6 +72,8 @@ impl Core {
 
     /// The evidence for a heartbeat of `leader`, which may show a loss that its hello did not know of yet.
     pub(super) fn evidence_of_heartbeat(&self, leader: u64, has_same_history: bool) -> Evidence {
+        // A hello may lag a tick behind the acknowledgements. A heartbeat names no directory, so it counts only if
+        // every hello of its sender has named this one since the start (M19).
         let knows_directory = self.knows_directory.get(&leader) == Some(&true);
         self.evidence(leader, has_same_history, knows_directory)
     }
@@ -84,6 +86,9 @@ impl Core {
         // A leader that a reverted majority or a rescue has left behind knows this directory too.
         let is_left_behind =
             self.has_majority_without(leader) || self.removed_at_start.contains(&leader);
+        // Member ids would prove nothing, since the leader of an earlier bootstrap has the same ones (M19). A leader
+        // that was only suspended during a revert still passes in a learner, in a voter without a leader, and without
+        // check-quorum.
         if knows_directory && !is_left_behind { Evidence::Directory } else { Evidence::None }
     }
 
@@ -92,6 +97,8 @@ impl Core {
             return;
         }
 
+        // A leader remembers only the acknowledgements of its own term. So an older copy passes this check if another
+        // leader was elected while the member was down (M1).
         let certain = remembered.must_reach(self.raw.raft.term);
         let last_index = self.pipeline.synced_index();
         if self.is_participating() && last_index < certain {

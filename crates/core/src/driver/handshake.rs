@@ -45,6 +45,7 @@ pub fn level_gate(
     if config.holds_library_level && recovered.known_directory_ids().contains_key(&recovered.id) {
         cap.library = levels::FLOOR;
     }
+    // No cap goes below the levels that the log has already.
     Ok(LevelGate::new(reads.lower(cap).higher(needed), level_upgrades.clone()))
 }
 

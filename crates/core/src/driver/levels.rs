@@ -28,6 +28,8 @@ pub fn raise(
         return None;
     }
 
+    // A majority of founders has to be able to work, so the upgrade does not wait for a minority that has never run.
+    // Such a founder must read the cluster's levels when it starts (L1, L2).
     let directory_ids = core.known_directory_ids();
     let absent =
         absent_founders(core.cluster(), &directory_ids, |id| id == core.id() || is_connected(id));

@@ -42,6 +42,8 @@ impl SecretState {
     /// The secret to show to a peer whose last admitted hello has shown `echo`.
     #[must_use]
     pub fn shown(self, echo: Option<Secret>) -> Option<Secret> {
+        // A joiner has no secret to show, so its first dial is refused. The leader then dials its recorded URL, and the
+        // joiner's next dial passes with the echo of that hello (M27).
         match self {
             Self::Open { tentative } | Self::Joining { tentative, .. } => echo.or(tentative),
             Self::Committed(secret) => Some(secret),

@@ -22,6 +22,8 @@ pub(crate) struct FoundingDelay {
 
 impl FoundingDelay {
     pub(super) fn new(config: &Config, recovered: &Recovered) -> Self {
+        // A sole founder on `NodeBuilder` may have had no survey. So its node listens at each start, until its log
+        // shows an election.
         let is_due = !config.founding_delay.is_zero() && recovered.is_unelected_sole_founder();
         Self { is_listening: is_due.into(), is_restored: recovered.snapshot.is_some() }
     }

@@ -2,6 +2,10 @@
 //!
 //! A mismatch alone proves nothing, because equal states may have different hashes. So a member that is named asks for
 //! another comparison at once, and tests whether its hash at that entry is steady.
+//!
+//! A comparison *names* a member whose hash differs from that of the majority, or from the leader's if no majority
+//! agrees. A hash is *steady* if the state gives it again each time that it is decoded. A *suspicion* lasts from the
+//! first mismatch until the member agrees again, or is named for a steady hash. The latter is a *finding*.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -60,6 +64,7 @@ pub(crate) struct ServiceWatch {
     pub(crate) wants_comparison: AtomicBool,
     /// Whether a test has failed. Such a state is tested again and again, and would pass one test by chance.
     was_unsteady: AtomicBool,
+    // A finding needs a verdict and a test's result, which arrive in either order.
     inquiry: Mutex<Inquiry>,
 }
 
@@ -203,9 +208,11 @@ impl ServiceWatch {
         let Some(state) = self.state() else { return };
         let mut inquiry = self.inquiry.lock();
         let is_by_majority = authority == Authority::Majority;
+        // The verdict of an earlier term's leader is ignored. That of a majority always counts.
         if !inquiry.is_in_force(authority) {
             return;
         }
+        // Any agreement ends the suspicion, but only a majority can lift the finding of a majority.
         if agrees {
             inquiry.suspicion = Suspicion::None;
             inquiry.set_differs_from_leader(&*state, false);
@@ -214,10 +221,12 @@ impl ServiceWatch {
             }
             return;
         }
+        // A finding of the same or a higher authority exists already.
         if state.differs() || inquiry.differs_from_leader && !is_by_majority {
             return;
         }
 
+        // Only the first mismatch requests a comparison. After a failed test, the next test waits for a regular one.
         match &mut inquiry.suspicion {
             Suspicion::Named => {}
             Suspicion::Tested { index, is_steady: Some(false), .. } if *index < at => {
