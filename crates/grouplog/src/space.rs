@@ -38,6 +38,7 @@ impl Shared {
     pub(crate) fn admit(&self, bytes: u64, purpose: Purpose) -> Result<Admitted<'_>, Error> {
         let reserve = self.journal.reserve();
         let tables = self.counters.tables.load(Relaxed);
+        // As the disk fills, copies are refused first, then entries, then votes, and last releases (G5).
         let floor = match purpose {
             Purpose::Copy => reserve + tables,
             Purpose::Growth => reserve,

@@ -205,6 +205,7 @@ impl Handshakes {
             .peers
             .values()
             .filter(|peer| matches!(peer.outcome, Some(HandshakeOutcome::Objects(_))));
+        // The majority is one of the other listed hosts. With two hosts, the other one suffices (H2).
         let is_outvoted = quorum::is_majority(objectors.count(), self.peers.len());
 
         // One objection can suffice: a directory without members has nothing to lose, and a peer that reports a

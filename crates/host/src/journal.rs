@@ -321,7 +321,7 @@ impl Journal {
             match kind {
                 Some(Kind::Inherited(index)) => _ = self.inherited.insert((cluster, group), index),
                 Some(Kind::Origin(mut origin)) => {
-                    // An origin written by an earlier release has a split but no lineage.
+                    // A stored origin may have a split but no `lineage`.
                     origin.lineage = origin.lineage.or_else(|| Some(self.lineage(origin.split?)));
                     note_splits(&mut self.last_splits, &origin);
                     self.origins.insert((cluster, group), *origin);

@@ -1,7 +1,7 @@
 //! A store as bytes, written in pieces while the store changes. Files and syncs are left to the caller.
 //!
 //! Equal states give equal bytes, whatever led to them and however much of the past has been freed (K2). Integers are
-//! little-endian. At `Level::NoHistory` the format is that of preview 1 of `oarlock`:
+//! little-endian. At `Level::NoHistory` the format is:
 //!
 //! ```text
 //! header    magic "OARLKV" | format u16 = 1 | revision i64 | note u64 | keys u64

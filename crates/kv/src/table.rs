@@ -27,7 +27,7 @@ mod pages;
 pub(crate) mod version;
 mod versions;
 
-/// Bytes that a live key costs beside its own and its value's, as preview 1 counts them for its quota.
+/// Bytes that a live key costs beside its own and its value's. The quota counts them at every level.
 const KEY_OVERHEAD: u64 = 128;
 /// Bytes that an old version costs beside its value's.
 const VERSION_OVERHEAD: u64 = 160;

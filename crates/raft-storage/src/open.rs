@@ -114,7 +114,7 @@ impl Options {
     fn load(&self, log: wal::Wal, dir: &Path, member: u64) -> Result<DiskStorage, Error> {
         let mut metadata = own_metadata(&log, dir, member)?;
         if let Some(id) = metadata.snapshot {
-            metadata = metadata.with_snapshot(id); // preview 1 kept `empty_at` beside a snapshot there
+            metadata = metadata.with_snapshot(id); // older logs keep `empty_at` beside a snapshot there
         }
         let state = State::new(metadata, conf_changes(&log)?, log.hard_state());
 

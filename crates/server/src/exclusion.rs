@@ -66,6 +66,7 @@ impl DirLock {
             is_locked || !is_at(file, dir)
         });
 
+        // The mark is read after the lock is taken, so no restore can begin between the two (S8).
         unfinished(dir)?;
         if is_taken {
             return Err(in_use(dir));

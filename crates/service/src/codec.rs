@@ -134,6 +134,7 @@ impl<T: Serialize + DeserializeOwned> Stored<'_, T> {
 
         // This comes after the trials, since a clock that counts seconds may advance during them.
         let is_unsteady = self.hash_of(self.body) != Some(typed_hash(&self.value)?);
+        // Trials show nothing if the same bytes decode to two values, but a lost name still does (V8).
         if is_unsteady && findings.dropped.is_none() {
             findings.dropped = self.compare(&again, removed, Scope::Names)?.dropped;
         }

@@ -41,6 +41,8 @@ impl Renames {
 
     /// The version that a new command needs, whatever `Service::version` says.
     pub(crate) fn version_of<S: Service>(&self, command: &S::Command) -> u32 {
+        // An alias holds back every command. A changed kind holds back only the commands that have the fields and
+        // variants around that value (V8).
         let has_alias = self.is_in_state.load(Relaxed) || self.is_in_command.load(Relaxed);
         if has_alias || self.has_changed_kind::<S>(command) { S::VERSION } else { 0 }
     }

@@ -173,6 +173,7 @@ impl Commit {
 
     /// Announces a write that removes the entries after `kept`. It may reach the disk even before it returns, or fails.
     pub(crate) fn will_remove(&self, kept: u64) {
+        // A sync that is already running must not count the removed entries either (W20).
         let Indexes { written, syncing, durable } = &mut self.progress.lock().indexes;
         for index in [written, syncing, durable] {
             *index = kept.min(*index);

@@ -136,6 +136,7 @@ impl State {
         // Between two writes, one leader may replace an entry and the next bring it back. The term has then risen.
         let known_term = self.hard_state.term.max(self.index.last_id().term);
         let has_new_term = batch.hard_state.is_some_and(|state| state.term > known_term);
+        // An entry may replace one of a higher term, so only the hard state shows that a batch is stale.
         let is_stale = batch.hard_state.is_some_and(|state| state.term < self.hard_state.term);
         if is_stale || (is_held && !has_new_term) {
             return Err(Error::Occupied { index: id.index, last });

@@ -141,6 +141,7 @@ async fn revoke(backend: &impl Backend, term: u64, mut due: Vec<(i64, Bytes)>) {
             sleep(PAUSE).await;
         }
         due = refused;
+        // Only a lease that is still over is tried again. A retry could otherwise end a new lease with its id (T4).
         due.retain(|(id, _)| {
             let is_over = backend.leases().is_over(term, *id);
             if !is_over {

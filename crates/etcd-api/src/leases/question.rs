@@ -154,6 +154,7 @@ async fn answer(backend: &impl Backend, question: &LeaseQuestion) -> Result<Leas
     let denied = question.denied(backend.kv()).await;
     let allowed: Vec<_> =
         question.renew.iter().copied().filter(|id| !denied.contains(id)).collect();
+    // The round below may wait for a slow apply, and the leases must not expire meanwhile (T7).
     leases.prolong(&allowed);
 
     let mut renewed = vec![None; question.renew.len()];

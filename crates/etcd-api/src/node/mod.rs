@@ -89,6 +89,10 @@ struct Inner {
     timeout: Duration,
     shedding: watch::Sender<bool>,
     /// See [`Backend::is_last_copy`].
+    ///
+    /// Once set, it is never cleared. The node may have ended by then, so the member must serve reads without it (S11).
+    /// `check_writable` refuses every change, `read_index` and `is_state_current` need no round of heartbeats, and
+    /// `vitals` names this member as the leader.
     is_last_copy: AtomicBool,
 }
 
@@ -242,6 +246,7 @@ impl Backend for Node {
     }
 
     async fn read_index(&self) -> Result<(), Error> {
+        // A last copy accepts no write, and no other voter exists, so its state cannot be stale (S11).
         if self.is_last_copy() {
             return Ok(());
         }
@@ -294,6 +299,7 @@ impl Backend for Node {
     }
 
     fn vitals(&self) -> Vitals {
+        // A last copy names itself as the leader, so that calls which require a leader are still served (S11).
         let vitals = self.0.handle.vitals();
         Vitals {
             cluster_id: self.0.handle.cluster().id(),

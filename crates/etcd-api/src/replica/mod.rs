@@ -297,7 +297,7 @@ impl SnapshotView for View {
 
 /// A hash of the previous digest, the index and the entry. It detects mistakes, not attacks.
 ///
-/// Level 0 has the FNV-1a of preview 1, which takes longer than applying an entry of 1 KiB. Later levels have XXH3.
+/// Level 0 has FNV-1a, which takes longer than applying an entry of 1 KiB. Later levels have XXH3.
 fn chain(level: Level, digest: u64, index: u64, data: &[u8]) -> u64 {
     if level >= Level::History {
         return Xxh3::oneshot(

@@ -121,7 +121,7 @@ impl<'a> Ancestors<'a> {
                     obstacles.insert(group, Obstacle::LacksSplit { host: best.host(), child });
                 }
 
-                // A member that an earlier release has invited may know fewer ancestors.
+                // A member whose invitation had no `lineage` may know fewer ancestors.
                 let mut depths =
                     reports.iter().filter_map(|report| Some(report.lineage.as_ref()?.depth));
                 is_checked_itself |=
@@ -132,6 +132,8 @@ impl<'a> Ancestors<'a> {
             }
         }
 
+        // A child knows its own split and at most 16 earlier ones. No survivor among those ancestors can vouch for the
+        // generations before them, so `check_distant` takes all of those to lack the split (H18).
         let unlisted = (lineage.depth.saturating_sub(1 + lineage.splits.len() as u64), child);
         let known = self.unlisted.entry(lineage.root).or_default();
         *known = unlisted.max(*known);

@@ -48,6 +48,7 @@ impl<M: Machines> Fork for Groups<M> {
 
         let split = Split { parent: parent.id, cluster: node.cluster().id(), index };
         let (child, origin) = self.name_child(split, child, cluster.id());
+        // The claim keeps an invitation or a removal of the child from running beside the fork.
         let claim = self.claim(child)?;
         let bootstrapped = claim.fork(&cluster, &origin, make);
         if matches!(bootstrapped, Err(Error::ChildExists { .. })) {
@@ -56,6 +57,7 @@ impl<M: Machines> Fork for Groups<M> {
             self.collisions.lock().remove(&parent.id);
         }
 
+        // After an error, the record may still name the fork, so a later visit completes it or rolls it back.
         if bootstrapped.is_err() {
             self.engine.scheduler.unsettled.lock().insert(child);
         } else if leads
@@ -180,6 +182,8 @@ impl<M: Machines> Claim<M> {
     fn fork(&self, cluster: &Cluster, origin: &Origin, make: MakeChild<'_>) -> Result<bool, Error> {
         self.resume_fork()?;
         let journal = self.groups.engine.guard.record.journal();
+        // A parent that replays its log applies the split again. A child that has had a later member here, or was
+        // deleted, must not begin again from the data of the split (H9).
         if journal.has_booted(cluster.id())
             || journal.is_deleted(self.id, cluster.id(), cluster.history())
             || member_on(cluster, self.groups.engine.guard.host).is_none()
@@ -191,6 +195,7 @@ impl<M: Machines> Claim<M> {
         drop(journal);
 
         let Some((group, log)) = self.child_to_bootstrap(cluster)? else {
+            // The id is in use here, by a member or a tombstone. Only another group's is a collision (H14).
             let is_removing = self.groups.table.read().get(&self.id).map(Entry::is_removing);
             let is_taken = match is_removing {
                 Some(false) => !self.is_of(cluster),
@@ -201,6 +206,7 @@ impl<M: Machines> Claim<M> {
             return if is_taken { Err(Error::ChildExists { group: self.id }) } else { Ok(false) };
         };
 
+        // The record names the fork durably before `make` divides the data, so that a start after a crash finds it.
         self.groups.add_origin(self.id, cluster.id(), origin)?;
         self.groups.engine.guard.record.set_fork(self.id, Some(cluster))?;
         let state = self.guarded(|| make(group.into(), cluster.levels().machine))?;
@@ -235,6 +241,7 @@ impl<M: Machines> Claim<M> {
             bootstrap_from_state(log, snapshots, group.member, cluster, view)
         })?;
         drop(state);
+        // The child's log must be durable before the record forgets the fork.
         self.groups.engine.log.sync()?;
         let _ = self.start(group, Ok(booted)); // a child that is down does not stop its parent
         self.groups.engine.guard.record.set_fork(self.id, None)
@@ -247,6 +254,7 @@ impl<M: Machines> Claim<M> {
         if let Some((group, log)) = self.child_to_bootstrap(&cluster)? {
             let state = self.guarded(|| {
                 let machine = machines.open(group.into())?;
+                // If the state machine has durably divided the data, the fork can only be completed.
                 if machine.keeps_own_data() && machine.applied_index() == Group::FORK_INDEX {
                     return first_state(machine, cluster.levels().machine).map(Some);
                 }

@@ -45,6 +45,8 @@ impl Backlog {
         self.limit = self.limit.map(|limit| limit.max(drained));
 
         if now >= start + PERIOD {
+            // If bytes from before this period are still queued, the budget shrinks to what the link carries. The full
+            // budget returns only when no leader has needed a turn, since a small budget alone keeps the queue short.
             if totals.drained < before.pushed {
                 self.limit = Some(drained.max(MIN_BYTES));
             } else if !self.had_turns {

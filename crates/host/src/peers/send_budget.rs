@@ -111,6 +111,7 @@ impl SendBudget {
 
         let free = self.free();
         let leaders = waiting.len() + granted.len();
+        // The largest budget allows 16 turns at a time. They go to the leaders that have waited longest (H28).
         while granted.len() * TURN_BYTES < free
             && let Some(next) = waiting.pop_front()
         {

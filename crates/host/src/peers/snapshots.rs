@@ -53,6 +53,7 @@ impl SentSnapshot {
 
     /// Extends the deadline if the message may still wait behind others (H28). Returns whether the deadline has passed.
     pub(super) fn expire(&mut self, link: Option<&Link>, now: Instant) -> bool {
+        // After a reported loss, the message may be gone, so its deadline is no longer extended.
         if let Some(link) = link.filter(|link| link.losses.load(Relaxed) == self.losses) {
             let backlog = link.backlog.lock();
             // While its content is read, a budget of appends or a round of snapshots may get ahead of the message.

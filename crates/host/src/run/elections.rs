@@ -235,6 +235,7 @@ fn campaign_rank(replica: &Replica, input: &LivenessInput<'_>, silent: &[u64]) -
         return others.count();
     }
 
+    // The order is by priority, and then by a hash with the group's id, which spreads the leaders over the hosts (H8).
     let order = |id: u64| (input.cluster.profile(id).priority(), shuffled(replica.group.id, id));
     others.filter(|id| order(*id) > order(own)).count()
 }

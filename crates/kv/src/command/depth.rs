@@ -4,8 +4,8 @@
 //! limit of its own: every member of every version refuses a deeper command. This module measures the depth without
 //! decoding (S1).
 
-/// The limit of nested messages in a command, without the command itself. It is the limit of preview 1's
-/// decoder (`prost` 0.14). Entries must keep their meaning, so the number never changes.
+/// The limit of nested messages in a command, without the command itself. It is the limit of `prost` 0.14,
+/// which defines machine level 0. Entries must keep their meaning, so the number never changes.
 pub(crate) const MAX_DEPTH: usize = 100;
 
 // Protobuf's wire types.
@@ -16,8 +16,8 @@ const START_GROUP: u64 = 3;
 const END_GROUP: u64 = 4;
 const FIXED_32: u64 = 5;
 
-/// The messages that preview 1 knew in a command, each with the fields that it knew (see `proto`). Never
-/// extended: a field that was added later counts as that version counted it, as one level more.
+/// The messages of a command at `Level::NoHistory`, each with the fields that it has there (see `proto`). Never
+/// extended: a field that was added later counts like any unknown field, as one level of nesting more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Command,
@@ -195,7 +195,7 @@ mod tests {
     }
 
     proptest! {
-        /// A command is too deep exactly if preview 1's decoder refuses it for its depth. If this fails after
+        /// A command is too deep exactly if the decoder of level 0 refuses it for its depth. If this fails after
         /// an update of `prost`, the decoder has changed: keep the rule as it is.
         #[test]
         fn the_count_agrees_with_the_decoder(

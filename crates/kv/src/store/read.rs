@@ -31,6 +31,17 @@ pub(crate) const PIECE: usize = 1000;
 const KEY_OVERHEAD: usize = size_of::<KeyValue>();
 
 /// A read under way.
+///
+/// Three states say what it keeps, how it finds its keys, and how it counts them:
+///
+/// | request | `gathered` | `finding` | `counting` |
+/// |---|---|---|---|
+/// | can stop early, by `count_only` or `first_keys` | `Found` or `Best` | `Visiting` | any |
+/// | sorted, with a limit, and searchable | `Best` | `Searching`, then `Done` or `Visiting` | any |
+/// | any other | `Found` or `Best` | `Visiting` | `Visiting` |
+///
+/// `counting` either stays `Visiting`, or begins as `Undoing` and ends as `Final`. No key is searched for or visited
+/// while it is `Undoing`. A read that only measures has `Measured` in place of `Found` or `Best`.
 #[derive(Debug)]
 pub(crate) struct Read {
     request: RangeRequest,
@@ -119,6 +130,8 @@ impl Read {
             looked: 0,
         };
 
+        // The answer needs the count of the whole range. A read that visits every key anyway counts as it goes, so only
+        // one that can stop early gains from counting in another way.
         let mut stops_early = request.count_only || read.first_keys().is_some();
         if let Some(limit) = read.limit().filter(|_| !is_in_key_order(request)) {
             read.gathered = Gathered::Best(Best::new(Order::of(request), limit));
@@ -230,6 +243,7 @@ impl Read {
         }
 
         let Some(next) = table.order.get(at).filter(|_| at < end) else { return true };
+        // The store may change before the next step, so the read resumes at a key, and not at a position.
         self.span.from = table.keys[next].name.to_bytes();
         false
     }

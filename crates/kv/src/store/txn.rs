@@ -171,7 +171,7 @@ fn read_within(store: &Store, request: &RangeRequest) -> Response {
     Response::ResponseRange(read.run(&store.table))
 }
 
-/// As in etcd, the header of a nested transaction is empty; preview 1 filled it in.
+/// As in etcd, the header of a nested transaction is empty. Only `Level::NoHistory` fills it in.
 pub(crate) fn header_of_txn(at: Revisions, outermost: bool) -> Option<ResponseHeader> {
     let revision = if outermost || at.level == Level::NoHistory { at.latest } else { 0 };
     Some(ResponseHeader { revision, ..Default::default() })
@@ -200,7 +200,7 @@ impl Path {
         if self.succeeded { &request.success } else { &request.failure }
     }
 
-    /// Checks every operation on the path, and returns the first refusal. At preview 1's level, nested
+    /// Checks every operation on the path, and returns the first refusal. At `Level::NoHistory`, nested
     /// transactions are checked last.
     pub(crate) fn check(
         &self,
@@ -214,7 +214,7 @@ impl Path {
             match &op.request {
                 Some(Request::RequestRange(range)) => match range.revision {
                     0 => {}
-                    ..0 if at.level == Level::NoHistory => {} // preview 1 read the latest
+                    ..0 if at.level == Level::NoHistory => {} // this level reads the latest
                     revision => at.check(revision)?,
                 },
                 Some(Request::RequestPut(put)) => check_put(put)?,
@@ -326,7 +326,7 @@ fn version_holds(version: &Version<'_>, compare: &Compare, level: Level) -> bool
         (Ok(CompareTarget::Value), _) => version.value[..].cmp(&[]),
         (Ok(CompareTarget::Lease), _) => version.lease.cmp(&0),
 
-        // In etcd an unknown target compares as equal. Preview 1 compared the version.
+        // In etcd an unknown target compares as equal. `Level::NoHistory` compares the version.
         (Err(_), _) if level == Level::NoHistory => {
             let known = Compare { target: CompareTarget::Version.into(), ..compare.clone() };
             return version_holds(version, &known, level);
@@ -339,7 +339,7 @@ fn version_holds(version: &Version<'_>, compare: &Compare, level: Level) -> bool
         Ok(CompareResult::Greater) => order == Ordering::Greater,
         Ok(CompareResult::Less) => order == Ordering::Less,
         Ok(CompareResult::NotEqual) => order != Ordering::Equal,
-        // In etcd an unknown operator always holds. Preview 1 treated it as "equal".
+        // In etcd an unknown operator always holds. `Level::NoHistory` treats it as "equal".
         Err(_) => level != Level::NoHistory || order == Ordering::Equal,
     }
 }

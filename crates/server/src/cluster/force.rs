@@ -28,6 +28,8 @@ pub(crate) fn rescue_with_bump(
     let machine = KvMachine::default().replaying_through(u64::MAX); // no change of users is news
     let snapshots = log.snapshots();
     let mut revision = 0;
+    // No entry skips revisions, so the skip goes into a snapshot that replaces the log (D9). It follows the replay,
+    // because an earlier skip would change the outcome of acknowledged transactions.
     let recovered = rescue_into_snapshot(log, &*snapshots, options, machine, |machine| {
         revision = machine.skip_revisions(force.bump_revision)?;
         Ok(())

@@ -189,6 +189,8 @@ impl TrustStore {
             // A CA that was renewed with its name and key has issued the same certificates.
             let mut later =
                 by_end.iter().take_while(|(other, _)| other.not_after > validity.not_after);
+            // A certificate counts as replaced by a later one of its subject that begins no earlier, and has signed all
+            // of this side's own certificates that it has signed. Its end then causes no warning (C13).
             let is_replaced = later.any(|(other, covers)| {
                 other.subject == validity.subject
                     && other.not_before >= validity.not_before

@@ -136,7 +136,7 @@ impl Requests {
 const MAX_HELLO: usize = 4 << 10;
 const MAX_REASON: usize = 512;
 
-/// The refusal of preview 1. Both sides log it, so it names neither.
+/// The refusal of a greeting without `resumes_snapshots`. Both sides log it, so it names neither.
 const TOO_OLD: &str = "preview 1 cannot run beside a release after commit 4602a063: upgrade the cluster through \
     that commit, or stop all members and start them with the new release";
 

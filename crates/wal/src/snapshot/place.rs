@@ -41,6 +41,7 @@ impl Place {
             _ => return Ok(false), // the next use reports any other error
         }
 
+        // If the file system is gone, mounting it again would hide the snapshots in a new directory (W22).
         if was_mounted || vfs.device(parent)? != was.parent {
             return Err(unmounted());
         }

@@ -1,6 +1,6 @@
 //! Stored entries, and the replies that every version must give to them.
 //!
-//! Preview 1 wrote `commands.txt`. Each example has an entry, which is applied after those before
+//! `commands.txt` was written at machine level 0. Each example has an entry, which is applied after those before
 //! it, the reply and the resulting state. A version with other results would differ from the other members, and
 //! interpret its own log differently.
 
@@ -54,8 +54,8 @@ fn stored_commands_mean_what_they_always_meant() {
     assert_eq!(again.trim(), EXAMPLES.trim());
 }
 
-/// Preview 1 accepted requests that it could not apply. Its members ended, and did so again at each start. This
-/// version starts with a log that contains such an entry.
+/// A log of machine level 0 may hold an entry that is nested too deep to decode. A member refuses that entry, since
+/// it would otherwise end at each start.
 #[test]
 fn what_is_nested_too_deep_is_refused_and_ends_nobody() {
     let put = PutRequest { key: "new".into(), ..Default::default() };

@@ -95,7 +95,7 @@ async fn a_busy_watch_can_be_canceled() {
     writer.abort();
 }
 
-/// In a cluster with members of preview 1, only the latest revision is kept.
+/// At `Level::NoHistory`, only the latest revision is kept.
 #[tokio::test]
 async fn a_watch_from_the_past_learns_where_it_can_begin() {
     let served = Served::start(LIMITS).await;
