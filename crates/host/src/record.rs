@@ -240,8 +240,8 @@ impl Hello {
         if self.reads_proofs {
             return Ok(());
         }
-        let reason = "a host of preview 6 or earlier cannot run beside a release after commit 4602a063: upgrade the \
-            hosts through that commit, or stop all hosts and start them with the new release";
+        let reason = "a host of commit 6b65bdcb or earlier cannot run beside a release after commit 4602a063: upgrade \
+            the hosts through that commit, or stop all hosts and start them with the new release";
         Err(Refusal::Protocol { reason: reason.into() })
     }
 

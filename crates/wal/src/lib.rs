@@ -17,8 +17,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! At later starts, call [`Options::open`]. [`Options::open_or_create`] does either, but takes a lost log for a new
-//! one.
+//! At later starts, call [`Options::open`]. [`Options::open_or_create`] does either, so it would hide a lost
+//! directory.
 //!
 //! # After a crash
 //!

@@ -104,6 +104,7 @@ fn a_sole_voter_from_before_the_secret_learns_that_its_cluster_has_grown() {
             let client = cluster.client(0)?;
             accepted("the addition", || client.member_add(&new.flags.peer_url(), false))?;
             new.start()?;
+            write_through(&client)?; // the first member now knows that the new one has started
             cluster.members.push(new);
         }
         cluster.members.iter().try_for_each(|member| write_through(&member.client()?))?;

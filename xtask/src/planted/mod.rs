@@ -1,5 +1,5 @@
 //! `cargo xtask planted [crate ...] [bug ...]`: deliberate bugs, each of which its named test must catch. With
-//! `--shipped` only those that others shipped, which `docs/guarantees.md` lists, each within its time.
+//! `--shipped` only those that others shipped, which `tests/planted/README.md` lists, each within its time.
 //!
 //! A bug is an edit of a crate's source, listed below `tests/planted/<crate>`. All edits are made together in a copy of
 //! the workspace below `target/`, where each test binary is built once. The environment variable `OARLOCK_PLANTED`
@@ -93,7 +93,7 @@ fn conclude(bugs: &[Bug], outcomes: Vec<Result<(), String>>) -> Result<(), Strin
 }
 
 /// The checks of `cargo xtask lint planted` that need no compiler: every edit finds its text exactly once, no two
-/// edits overlap, and `docs/guarantees.md` agrees with the lists.
+/// edits overlap, and `tests/planted/README.md` agrees with the lists.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>, String> {
     let bugs = list::read(root)?;
     let mut faults = list::duplicate_names(&bugs);

@@ -1,12 +1,12 @@
-//! Checks that the table of bugs that other projects shipped, in `docs/guarantees.md`, names the same planted bugs and
-//! tests as the lists.
+//! Checks that the table of bugs that other projects shipped, in `tests/planted/README.md`, names the same planted bugs
+//! and tests as the lists.
 
 use super::list::Bug;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-const PAGE: &str = "docs/guarantees.md";
+const PAGE: &str = "tests/planted/README.md";
 
 /// A row of the table.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]

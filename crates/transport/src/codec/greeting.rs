@@ -137,8 +137,8 @@ const MAX_HELLO: usize = 4 << 10;
 const MAX_REASON: usize = 512;
 
 /// The refusal of a greeting without `resumes_snapshots`. Both sides log it, so it names neither.
-const TOO_OLD: &str = "preview 1 cannot run beside a release after commit 4602a063: upgrade the cluster through \
-    that commit, or stop all members and start them with the new release";
+const TOO_OLD: &str = "commit 33947b4 cannot run beside a release after commit 4602a063: upgrade the cluster \
+    through that commit, or stop all members and start them with the new release";
 
 impl Greeting {
     /// A greeting to member `to`. Fails if the hello is beyond the limit, because the peer must judge all of it (M1).

@@ -93,7 +93,7 @@ fn check(root: &Path, steps: &mut Steps) -> Result<(), String> {
     }
     upgrade::unpack(root, RELEASE, &release)?;
     patches::apply(root, &release)?;
-    steps.count("upgrade steps", || patches::check_changelog(root));
+    steps.count("upgrade steps", || patches::check_steps(root));
 
     let released = copy::directory(&release)?;
     let old = offer_of_release(&workspace, &released, &dir.join(format!("{RELEASE}.json")))?;

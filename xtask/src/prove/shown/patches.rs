@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 const DIRECTORY: &str = "tests/shown";
-const CHANGELOG: &str = "docs/CHANGELOG.md";
+const STEPS: &str = "docs/operate/upgrade.md";
 
 /// The patches of the working tree at `root`, in the order of their names.
 fn list(root: &Path) -> Result<Vec<String>, String> {
@@ -28,15 +28,15 @@ pub(super) fn apply(root: &Path, release: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Fails unless the changelog has the path of each patch.
-pub(super) fn check_changelog(root: &Path) -> Result<(), String> {
-    let changelog = read(&root.join(CHANGELOG))?;
+/// Fails unless the upgrade page has the path of each patch.
+pub(super) fn check_steps(root: &Path) -> Result<(), String> {
+    let page = read(&root.join(STEPS))?;
     let mut unnamed = list(root)?;
-    unnamed.retain(|patch| !changelog.contains(patch));
+    unnamed.retain(|patch| !page.contains(patch));
     if unnamed.is_empty() {
         return Ok(());
     }
-    Err(format!("{CHANGELOG} lacks an upgrade step that names {}", unnamed.join(", ")))
+    Err(format!("{STEPS} lacks an upgrade step that names {}", unnamed.join(", ")))
 }
 
 #[cfg(test)]
@@ -45,7 +45,7 @@ mod tests {
     use crate::fixture::Fixture;
 
     /// Applies two patches, of which the second expects the text `between`, and returns the page.
-    fn patched(name: &str, between: &str, changelog: &str) -> Result<String, String> {
+    fn patched(name: &str, between: &str, page: &str) -> Result<String, String> {
         let patch = |from: &str, to: &str| {
             format!(
                 "diff --git a/page b/page\n--- a/page\n+++ b/page\n@@ -1 +1 @@\n-{from}\n+{to}\n"
@@ -56,10 +56,10 @@ mod tests {
             .with("tests/shown/README.md", "")
             .with("tests/shown/b.patch", &patch(between, "three"))
             .with("tests/shown/a.patch", &patch("one", "two"))
-            .with(CHANGELOG, changelog);
+            .with(STEPS, page);
         let release = fixture.root().join("target/release");
         apply(fixture.root(), &release)?;
-        check_changelog(fixture.root())?;
+        check_steps(fixture.root())?;
         read(&release.join("page"))
     }
 
@@ -73,7 +73,10 @@ mod tests {
     #[test]
     fn a_patch_needs_its_upgrade_step() {
         let fault = patched("no-step", "two", "tests/shown/a.patch").expect_err("b has none");
-        assert_eq!(fault, "docs/CHANGELOG.md lacks an upgrade step that names tests/shown/b.patch");
+        assert_eq!(
+            fault,
+            "docs/operate/upgrade.md lacks an upgrade step that names tests/shown/b.patch"
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The mistakes that no member can detect. The checks excuse these, and `docs/internals/simulations.md` lists them.
+//! The mistakes that no member can detect. The checks excuse these, and `docs/internals/testing.md` lists them.
 
 use super::world::World;
 
@@ -57,7 +57,7 @@ impl World {
 
 #[test]
 fn the_documentation_lists_exactly_what_the_checks_excuse() {
-    let page = include_str!("../../../../../docs/internals/simulations.md");
+    let page = include_str!("../../../../../docs/internals/testing.md");
     let (_, rest) = page.split_once("### What no member can detect").expect("the section");
     let section = rest.lines().take_while(|line| !line.starts_with('#'));
     let listed: Vec<_> =

@@ -43,7 +43,7 @@ fn search(case: &str, seeds: Range<u64>, answers: &Arc<Answers>) -> Summary {
     search.run(|seed| simulation(case, seed, answers), |failure| println!("{failure}\n"))
 }
 
-/// `docs/internals/simulations.md` describes the environment variables.
+/// `docs/internals/testing.md` describes the environment variables.
 #[test]
 fn services_lose_nothing_whatever_fails() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
