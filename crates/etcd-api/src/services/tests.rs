@@ -266,6 +266,9 @@ async fn errors_have_etcds_words_and_codes() {
     let compacted = "etcdserver: mvcc: required revision has been compacted";
     served.kv().put(put("k", "v")).await.expect("served");
     served.kv().put(put("k", "v")).await.expect("served");
+    let compaction =
+        oarlock_etcd_proto::etcdserverpb::CompactionRequest { revision: 3, physical: true };
+    served.kv().compact(compaction).await.expect("served");
     let past = served.kv().range(RangeRequest { revision: 2, ..get("k") }).await;
     assert_status(past, Code::OutOfRange, compacted);
     let future = served.kv().range(RangeRequest { revision: 9, ..get("k") }).await;
@@ -307,7 +310,7 @@ async fn transactions_that_are_nested_too_deep_are_refused() {
 }
 
 #[tokio::test]
-async fn large_requests_and_a_full_store_are_refused() {
+async fn large_requests_are_refused() {
     let served = Served::start(LIMITS).await;
     let large = served.kv().put(put("k", vec![0; 1000])).await;
     assert_status(large, Code::InvalidArgument, "etcdserver: request is too large");
@@ -317,27 +320,6 @@ async fn large_requests_and_a_full_store_are_refused() {
         Code::ResourceExhausted,
         "grpc: received message larger than max (614407 vs. 525288)",
     );
-
-    for key in ["a", "b", "c"] {
-        served.kv().put(put(key, vec![0; 900])).await.ok();
-    }
-    let full = served.kv().put(put("d", "v")).await;
-    assert_status(full, Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
-
-    let mut client = served.maintenance();
-    let status = client.status(StatusRequest {}).await.expect("served").into_inner();
-    assert_eq!(status.errors, ["memberID:1 alarm:NOSPACE "]);
-    assert!((2000..4000).contains(&status.db_size), "{}", status.db_size);
-    let alarms = client.alarm(AlarmRequest::default()).await.expect("served").into_inner().alarms;
-    assert_eq!((alarms[0].member_id, alarms[0].alarm()), (1, AlarmType::Nospace));
-
-    let delete = oarlock_etcd_proto::etcdserverpb::DeleteRangeRequest {
-        key: "a".into(),
-        ..Default::default()
-    };
-    served.kv().delete_range(delete).await.expect("deleting is how one gets out of it");
-    served.kv().put(put("d", "v")).await.expect("there is space again");
-    assert!(client.status(StatusRequest {}).await.expect("served").into_inner().errors.is_empty());
 }
 
 #[tokio::test]

@@ -31,7 +31,7 @@ impl log::Log for Recorder {
 pub(crate) fn install_logger() {
     // A second call in the same process finds the logger set.
     let _ = log::set_logger(&RECORDER);
-    log::set_max_level(log::LevelFilter::Info);
+    log::set_max_level(log::LevelFilter::Debug);
 }
 
 pub(crate) fn seen_with(text: &str) -> Vec<Seen> {
@@ -95,6 +95,7 @@ fn what_nobody_wants_is_not_formatted() {
     }
     install_logger();
     let logger = raft_logger(slog::o!());
-    slog::debug!(logger, "unwanted"; "value" => Costly);
+    let unwanted = slog::record_static!(slog::Level::Trace, ""); // the macros compile this level out
+    logger.log(&Record::new(&unwanted, &format_args!("unwanted"), slog::b!("value" => Costly)));
     assert!(seen_with("unwanted").is_empty());
 }

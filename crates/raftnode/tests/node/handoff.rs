@@ -574,7 +574,7 @@ fn no_snapshot_is_taken_of_a_state_that_is_still_to_be_restored() {
     let mut anew = start(config(), disk, 0);
     let mut all = Seen::default();
     all.take(anew.queue.recv().expect("how it begins"));
-    assert_eq!((all.restored, all.lines), (3, vec!["one".to_string()]));
+    assert_eq!((all.restored, all.lines), (FIRST + 1, vec!["one".to_string()]));
     stop(anew);
 }
 

@@ -169,7 +169,8 @@ async fn a_long_list_lets_other_requests_pass() {
 #[tokio::test]
 async fn nothing_is_served_until_the_leader_has_raised_the_machine_level_to_1() {
     let old = Fake::with(Arc::default());
-    let served = Served::of(old, LIMITS, BrowserAccess::default(), |grpc, _| grpc).await;
+    let served =
+        Served::of(old, LIMITS, BrowserAccess::default(), |_, _| axum::Router::new()).await;
     let answer = served.kv().put(put("k", "v")).await;
     assert_status(answer, Code::Unavailable, "etcdserver: request timed out");
     assert_eq!(served.fake.0.proposals.load(Ordering::Relaxed), 0);

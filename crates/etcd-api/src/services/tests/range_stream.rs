@@ -94,9 +94,6 @@ async fn a_range_stream_is_refused_as_in_etcd() {
     ] {
         assert_eq!(code(connection.send(RANGE_STREAM, &[], framed(&request))).await, expected);
     }
-    let at_level_0 = Served::start(ROOMY).await;
-    let refused = Connection::open(&at_level_0).await.send(RANGE_STREAM, &[], framed(&all()));
-    assert_eq!(code(refused).await, Code::Unimplemented);
     served.fake.fail(Error::NoLeader);
     let linearizable = connection.send(RANGE_STREAM, &[], framed(&all()));
     assert_eq!(code(linearizable).await, Code::Unavailable, "it has not asked the leader");

@@ -95,13 +95,16 @@ async fn a_busy_watch_can_be_canceled() {
     writer.abort();
 }
 
-/// At `Level::NoHistory`, only the latest revision is kept.
 #[tokio::test]
 async fn a_watch_from_the_past_learns_where_it_can_begin() {
     let served = Served::start(LIMITS).await;
     for value in ["1", "2", "3"] {
         served.kv().put(put("a", value)).await.expect("served"); // the last makes revision 4
     }
+    let compaction =
+        oarlock_etcd_proto::etcdserverpb::CompactionRequest { revision: 4, physical: true };
+    served.kv().compact(compaction).await.expect("served");
+
     let mut watcher = Watcher::open(&served, false).await.expect("served");
     let from = |start_revision| WatchCreateRequest { start_revision, ..Default::default() };
     assert!(watcher.create(from(3)).await.created);
