@@ -145,6 +145,7 @@ impl Member for Host<Lists> {
 fn main() -> Outcome {
     let args = serve::arguments()?;
     let config = serve::with_frequent_snapshots(group_config()).request_timeout(10 * PAUSE);
+    let config = config.max_levels(raftnode::Levels::new(7, 0)); // the release's, since all hosts go back to it
     let builder = HostBuilder::new(args.place as u32 + 1, args.dir).hosts((1..).zip(args.urls));
     let host = Arc::new(builder.config(config).start(Lists::default())?);
     match host.create(1, [1, 2, 3]) {

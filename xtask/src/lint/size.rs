@@ -11,13 +11,13 @@ use std::path::Path;
 /// The main crates with their internal crates, and the most lines of code of each family. A limit was set at the
 /// family's size plus a fiftieth. The server also counts alone, because it only connects the other crates.
 const FAMILIES: &[(&[&str], usize)] = &[
-    (&["wal"], 12_000),
-    (&["membership"], 12_000),
-    (&["transport", "tls"], 12_000),
-    (&["raftnode", "core", "admission", "sessions", "sim", "wire", "logstore"], 120_000),
-    (&["service"], 12_000),
-    (&["host", "host-core"], 120_000),
-    (&["server", "etcd-api", "etcd-config", "etcd-proto", "grpc"], 120_000),
+    (&["wal"], 10_480),
+    (&["membership"], 2_890),
+    (&["transport", "tls"], 9_610),
+    (&["raftnode", "core", "admission", "sessions", "sim", "wire", "logstore"], 43_950),
+    (&["service"], 4_370),
+    (&["host", "host-core"], 12_490),
+    (&["server", "etcd-api", "etcd-config", "etcd-proto", "grpc"], 23_530),
     (&["server"], 2_500),
 ];
 

@@ -32,8 +32,8 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     let open: Vec<_> = open.map(|url| url.url.as_str()).collect();
     if !open.is_empty() {
         warnings.push(format!(
-            "serving without TLS on {}: whoever reaches this port can read and change all keys, and so can whoever \
-             sees the traffic",
+            "serving without TLS on {}: whoever sees the traffic can read and change all keys, and without users so \
+             can whoever reaches a port for clients",
             open.join(" and ")
         ));
     }

@@ -6,9 +6,11 @@ use std::mem::take;
 use oarlock_core::bootstrap::Unwelcome;
 use oarlock_core::driver::SecretState;
 use oarlock_core::driver::handshake::must_stop;
+use oarlock_membership::Levels;
 use oarlock_sim::harness::{Packet, Transmission, is_accepted};
 use oarlock_transport::Refusal;
 use oarlock_wire::history::is_request;
+use oarlock_wire::levels;
 
 use super::process::{Node, is_replaying};
 use super::world::{MACHINES, World};
@@ -132,7 +134,11 @@ impl World {
         let mut hello = sender.process.admission.introduce(&sender.core, &sender.gate, receiver.id);
         hello.is_anonymous = has_dialled;
 
-        let is_outdated = !sender.gate.own().covers(receiver.core.level_upgrades().in_log());
+        // A joiner's log is empty, but the digest that it was given shows the level of the secret.
+        let has_digest = matches!(receiver.core.secret(), SecretState::Joining { .. });
+        let shown = Levels::new(if has_digest { levels::SECRET } else { 0 }, 0);
+        let is_outdated =
+            !sender.gate.own().covers(receiver.core.level_upgrades().in_log().higher(shown));
         let lacks_secret = !matches!(sender.core.secret(), SecretState::Committed(_));
         let is_removed = self.history(to).was_removed(sender.id);
         // An id that is published behind its member's removal has no effect, even if a rescue undoes the removal.

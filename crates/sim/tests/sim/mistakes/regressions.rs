@@ -449,12 +449,21 @@ fn a_cluster_with_the_same_member_ids_does_not_pass_for_a_rescued_one() {
 /// A member has not stored the commit of its last writes, and the others lead its term again.
 #[test]
 fn a_repair_keeps_writes_beyond_the_stored_commit_that_a_reverted_majority_has_replaced() {
-    for seed in [3730, 4414, 5714] {
-        let case = |world: &mut World| {
-            let sequence = world.draw_sequence();
-            world.play(&sequence);
-        };
-        Tally::of(seed, &format!("OARLOCK_SEED={seed}"), case).conclude(&["is reverted"]);
+    let actions = vec![
+        Hurry(7),
+        Drill(0),
+        Revert(0b110, Age::Recent),
+        RestoreApart(0b100),
+        Kill(0, 10),
+        RestoreOne(0),
+        Hurry(2),
+        Rescue(0),
+    ];
+    let sequence =
+        Sequence { past: Past::New, kind: Kind::Library, is_repairing: true, members: 3, actions };
+    for seed in [2, 11, 14] {
+        let name = format!("{sequence:?}, seed {seed}");
+        Tally::of(seed, &name, |world| world.play(&sequence)).conclude(&["is reverted"]);
     }
 }
 
