@@ -87,6 +87,7 @@ fn a_crash_within_a_batch_leaves_rows_and_index_in_step() {
     member.apply(&["INSERT INTO t VALUES (2)"]).unwrap();
     member.apply(&["INSERT OR ROLLBACK INTO t VALUES (2)"]).unwrap_err();
     member.apply(&["INSERT INTO t VALUES (4)"]).unwrap();
+    drop(member.machine);
     member.machine = SqlMachine::open(&member.files).unwrap();
     assert_eq!(member.machine.applied_index(), 2);
     assert_eq!(member.query("SELECT n FROM t").unwrap(), "[[2]]");
@@ -154,6 +155,8 @@ fn a_view_keeps_its_instant_and_a_restore_is_all_or_nothing() {
     assert_eq!(to.query("SELECT n FROM t").unwrap(), "[[9]]");
     to.machine.restore(at, &mut &content[..]).unwrap();
     assert_eq!(to.query("SELECT rowid, n FROM t").unwrap(), "[[5,1]]");
+    assert!(SqlMachine::open(&to.files).is_err(), "the directory is in use");
+    drop(to.machine);
     assert_eq!(SqlMachine::open(&to.files).unwrap().applied_index(), 70);
 }
 
