@@ -45,6 +45,7 @@ pub use simulation::{SimulationError, simulate, simulate_upgrade};
 
 mod codec;
 mod findings;
+mod lock;
 mod machine;
 mod members;
 mod migration;

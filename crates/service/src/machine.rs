@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, RwLock};
 
 use oarlock_raftnode::service::Hashes;
 use oarlock_raftnode::sessions::{Limits, Outcome, SessionCommand, SessionMachine, Sessions};
@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 
 use crate::codec::{self, CodecError, Form, Logged, Stored, Upgrade};
 use crate::findings::{Difference, ReplayGuard};
+use crate::lock::StateLock;
 use crate::migration::Versions;
 use crate::renames::Renames;
 use crate::view::{CloneCheck, View};
@@ -39,8 +40,7 @@ const MAX_KEPT_ANSWER: usize = 16 << 10;
 
 /// What the state machine shares with its member.
 pub(crate) struct Shared<S> {
-    /// The standard library's lock, because its poisoning hides a state that a panic has left half changed.
-    pub(crate) state: RwLock<S>,
+    pub(crate) state: StateLock<S>,
     /// The member's directory, which also takes temporary files.
     pub(crate) dir: PathBuf,
     pub(crate) versions: Arc<Versions>,
@@ -100,7 +100,7 @@ impl<S: Service> Machine<S> {
     fn with(dir: &Path, warnings: Option<Arc<UpgradeWarnings>>, renames: Arc<Renames>) -> Self {
         let difference = Arc::new(Difference::of(dir));
         let shared = Arc::new(Shared {
-            state: RwLock::default(),
+            state: StateLock::default(),
             dir: dir.to_owned(),
             versions: Arc::new(Versions::of::<S>()),
             is_upgrade: AtomicBool::new(true),

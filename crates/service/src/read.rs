@@ -9,7 +9,7 @@ use oarlock_raftnode::{Pending, ReadError};
 use crate::{Error, Node, Service};
 
 /// A read in progress, from [`Node::read`]. Block on it with [`wait`](Self::wait), or `.await` it on any executor. The
-/// closure runs on the thread that waits or polls.
+/// closure runs on the thread that waits or polls, which blocks until a running `apply` has ended.
 ///
 /// If the disk hangs in a cluster of one member, only `wait` returns at the timeout. To await the read in that
 /// situation, use your executor's timeout.
