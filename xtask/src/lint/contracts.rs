@@ -1,6 +1,6 @@
-//! `docs/internals/contracts` states the contracts, `tests/contracts.toml` names the tests, scenarios and failpoints of
-//! each, and a planted bug names the contracts that it breaks. This check keeps them true: they have the same numbers,
-//! every name exists, no contract lacks the evidence that its kind needs, and every failpoint is listed.
+//! `docs/internals/contracts` states the contracts, `tests/contracts.toml` names a test, the scenarios and the
+//! failpoints of each, and a planted bug names the contracts that it breaks. This check keeps them true: they have the
+//! same numbers, every name exists, no contract lacks the evidence that its kind needs, and every failpoint is listed.
 
 use super::Report;
 use super::tidy::read;
@@ -24,7 +24,7 @@ type Contracts = BTreeMap<String, Evidence>;
 struct Evidence {
     #[serde(rename = "source")]
     _source: String,
-    tests: Vec<String>,
+    test: String,
     scenarios: Vec<String>,
     no_scenario: String,
     failpoints_before: Vec<String>,
@@ -125,8 +125,9 @@ fn numbering_faults(contracts: &Contracts) -> Vec<String> {
 fn reference_faults(contracts: &Contracts, defined: &Defined) -> Vec<String> {
     let mut faults = Vec::new();
     for (contract, evidence) in contracts {
-        for name in evidence.tests.iter().filter(|name| !defined.functions.contains(*name)) {
-            faults.push(format!("{LIST}: {contract}: no function is called `{name}`"));
+        let test = &evidence.test;
+        if test.is_empty() || !defined.functions.contains(test) {
+            faults.push(format!("{LIST}: {contract}: no function is called `{test}`"));
         }
         for name in evidence.scenarios.iter().filter(|name| !defined.scenarios.contains(*name)) {
             faults.push(format!("{LIST}: {contract}: there is no {SCENARIOS}/{name}.txt"));
@@ -213,7 +214,8 @@ mod tests {
 
     #[test]
     fn a_true_page_passes() {
-        let contracts = list("[O1]\nsource = 'us'\ntests = ['kept']\n[O2]\nscenarios = ['shown']");
+        let contracts =
+            list("[O1]\nsource = 'us'\ntest = 'kept'\n[O2]\ntest = 'kept'\nscenarios = ['shown']");
         assert_eq!(heading_faults(TWO_HEADINGS, &contracts), NONE);
         assert_eq!(numbering_faults(&contracts), NONE);
         assert_eq!(reference_faults(&contracts, &defined()), NONE);
@@ -222,7 +224,7 @@ mod tests {
     #[test]
     fn a_test_that_does_not_exist_is_seen() {
         assert_eq!(
-            reference_faults(&list("[O1]\ntests = ['kept', 'lost']"), &defined()),
+            reference_faults(&list("[O1]\ntest = 'lost'"), &defined()),
             ["tests/contracts.toml: O1: no function is called `lost`"]
         );
     }
@@ -230,7 +232,10 @@ mod tests {
     #[test]
     fn a_scenario_that_does_not_exist_is_seen() {
         assert_eq!(
-            reference_faults(&list("[O1]\nscenarios = ['shown', 'lost']"), &defined()),
+            reference_faults(
+                &list("[O1]\ntest = 'kept'\nscenarios = ['shown', 'lost']"),
+                &defined()
+            ),
             ["tests/contracts.toml: O1: there is no tests/scenarios/lost.txt"]
         );
     }
