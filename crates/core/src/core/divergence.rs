@@ -24,6 +24,10 @@ use crate::effects::Restore;
 /// The election timeouts after which a refused peer has to send a new hello, since its log may have been replaced.
 const HELLO_TIMEOUTS: usize = 5;
 
+/// The number of summaries at which those of non-members are dropped. A sole voter hears outsiders, who may claim any
+/// id (M27). Admitted peers are far fewer.
+const MAX_SUMMARIES: usize = 1024;
+
 /// The first id of a summary is below this limit, so that all its ids pass for an index in a message.
 const ID_LIMIT: u64 = 1 << 61;
 
@@ -96,6 +100,9 @@ impl Core {
         }
 
         peers.retain(|id, _| *id != peer && !self.removed_members.contains(id));
+        if peers.len() >= MAX_SUMMARIES {
+            peers.retain(|id, _| self.cluster.member(*id).is_some());
+        }
         if hello.is_settled
             && let Some((summary, history)) = hello.summary.clone().zip(hello.history)
         {
@@ -288,5 +295,40 @@ impl Core {
             disputes.iter_mut().find(|(_, dispute)| dispute.refused_ticks >= due)?;
         dispute.refused_ticks = None;
         Some(*peer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use oarlock_logstore::{LogStore, MemSnapshots, MemStore};
+    use oarlock_membership::Cluster;
+
+    use super::*;
+    use crate::Config;
+    use crate::bootstrap::{Boot, boot};
+
+    #[test]
+    fn the_summaries_of_outsiders_do_not_pile_up() {
+        let cluster = Cluster::from_initial("token", &[("a", ["http://a:1"])]).expect("a founder");
+        let id = cluster.member_by_name("a").expect("listed").id;
+        let mut log = MemStore::new();
+        let recovered =
+            boot(&mut log, &MemSnapshots::new(), &Boot::New { id, cluster }).expect("it boots");
+        let view = recovered.view(log.reader(), 1 << 20).expect("a view");
+        let mut core = Core::new(&Config::new(), &recovered, view).expect("a core");
+        core.compare_logs(&recovered);
+
+        let hello = Hello {
+            is_settled: true,
+            history: Some(History::new(1, 1)),
+            summary: Some(LogSummary::default()),
+            ..Hello::default()
+        };
+        for outsider in 1..3 * MAX_SUMMARIES as u64 {
+            core.handle_hello(outsider, &hello);
+        }
+
+        let kept = core.summaries.expect("it compares logs").peers.len();
+        assert!((1..=MAX_SUMMARIES).contains(&kept), "M27: {kept} summaries");
     }
 }

@@ -164,7 +164,10 @@ impl TransportState {
         let error = match self.handshake(handler, peer, &url, purpose) {
             Ok(established) => {
                 *peer.displaced_since.lock() = None;
-                *peer.locked_out_since.lock() = None;
+                if peer.locked_out_since.lock().take().is_some() {
+                    // Every new member is refused once, and its status must not look like a lockout.
+                    self.counters.peer(peer.id, |stats| stats.last_error = None);
+                }
                 return Ok((url, established));
             }
             Err(error) => error,

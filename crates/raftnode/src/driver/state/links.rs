@@ -15,6 +15,8 @@ use crate::log;
 
 /// The limit of remembered peers. Known members are few, but any process can dial and claim any id.
 const MAX_LINKS: usize = 256;
+/// The limit for a peer that is only refused, so that outsiders leave room for the peers that are admitted (M27).
+const MAX_REFUSED_LINKS: usize = MAX_LINKS / 2;
 
 /// The results of the last handshakes, by peer.
 #[derive(Debug, Default)]
@@ -62,8 +64,12 @@ impl LastRefusal {
 
 impl Links {
     fn with<T>(&self, peer: u64, change: impl FnOnce(&mut Link) -> T) -> Option<T> {
+        self.within(MAX_LINKS, peer, change)
+    }
+
+    fn within<T>(&self, limit: usize, peer: u64, change: impl FnOnce(&mut Link) -> T) -> Option<T> {
         let mut links = self.0.lock();
-        let has_capacity = links.len() < MAX_LINKS || links.contains_key(&peer);
+        let has_capacity = links.len() < limit || links.contains_key(&peer);
         has_capacity.then(|| change(links.entry(peer).or_default()))
     }
 
@@ -145,7 +151,7 @@ impl NodeState {
     /// A peer refused this node, or this node the peer.
     pub(crate) fn link_refused(&self, peer: u64, by_peer: bool, refusal: &Refusal) {
         let active = self.transport.get().and_then(|transport| transport.active_since(peer));
-        self.links.with(peer, |link| {
+        self.links.within(MAX_REFUSED_LINKS, peer, |link| {
             let last = self.now();
             // The same refusal again, without a connection in between.
             let same = link.refused.as_ref().filter(|before| {

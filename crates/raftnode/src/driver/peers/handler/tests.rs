@@ -14,9 +14,12 @@ fn handler() -> (PeerHandler, u64) {
     let list = [("a", ["http://h1:1"]), ("b", ["http://h2:1"]), ("c", ["http://h3:1"])];
     let cluster = Cluster::from_initial("t", &list).expect("valid");
     let [id, peer] = ["a", "b"].map(|name| cluster.member_by_name(name).expect("listed").id);
-    let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
+    let mut log = MemStore::new();
+    let snapshots = MemSnapshots::new();
     let recovered = boot(&mut log, &snapshots, &Boot::New { id, cluster }).expect("it boots");
-    let (snapshots, observer) = (Arc::new(snapshots), Arc::new(NoObserver));
+
+    let snapshots = Arc::new(snapshots);
+    let observer = Arc::new(NoObserver);
     let gate = LevelGate::new(Levels::ZERO, LevelUpgrades::default());
     let options = NodeOptions::default();
     let shared =
@@ -187,6 +190,17 @@ fn an_anonymous_peer_without_the_secret_is_refused_and_leaves_no_trace() {
     assert_eq!(handler.shared.gate.lock().reads(peer), None, "M27: its levels are recorded");
     assert!(!handler.shared.inbox.has_reports(), "M27: its log is compared");
     assert_eq!(reads_what_arrives(&handler, peer), [false; 3]);
+}
+
+#[test]
+fn refused_outsiders_leave_room_for_the_echo_of_a_member() {
+    let (handler, peer) = handler();
+    for outsider in 1..1000 {
+        handler.admit(&anonymous(outsider, &Hello::default())).expect_err("it reads no level");
+    }
+
+    handler.admit(&anonymous(peer, &showing(Some(SECRET)))).expect("a member");
+    assert_eq!(shown_to(&handler, peer), Some(SECRET), "M27");
 }
 
 #[test]
