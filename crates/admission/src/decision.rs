@@ -106,13 +106,8 @@ impl Admission {
     #[must_use]
     pub fn rejoin(recovered: &Recovered, urls: &[String], contacts: &[String]) -> Self {
         let peers = contacts.iter().map(|url| vec![url.clone()]).collect();
-        Self {
-            peers,
-            intent: Intent::Rejoin {
-                member: RunningMember::booted(recovered),
-                urls: urls.to_vec(),
-            },
-        }
+        let member = RunningMember::booted(recovered);
+        Self { peers, intent: Intent::Rejoin { member, urls: urls.to_vec() } }
     }
 
     /// Lets a founder take one of these clusters instead, if other founders have begun it: the same founders at other

@@ -3,8 +3,8 @@
 use oarlock_core::bootstrap::Unwelcome;
 use oarlock_membership::Cluster;
 
-/// Checks whether all other members have another limit of learners. Members that cannot read library level 4 report
-/// their limit only in these answers.
+/// Checks whether all other members have another limit of learners. The handshake only refuses such a member, whereas
+/// this check ends it.
 pub fn check_max_learners(ours: u64, answers: &[Option<Cluster>]) -> Result<(), Unwelcome> {
     let Some(Some(first)) = answers.first() else { return Ok(()) };
     let all_differ = answers

@@ -176,11 +176,8 @@ impl RunningMember {
             return Some(Unwelcome::AlreadyBootstrapped { id: self.id });
         }
 
-        let is_peer_replaced = self
-            .cluster
-            .directory_id(peer)
-            .zip(known.directory_id(peer))
-            .is_some_and(|(was, is)| was != is);
+        let directory_ids = self.cluster.directory_id(peer).zip(known.directory_id(peer));
+        let is_peer_replaced = directory_ids.is_some_and(|(was, is)| was != is);
         let is_other =
             self.is_foreign(known) || is_peer_replaced || self.is_listed_as_removed(known);
         is_other.then_some(Unwelcome::other_history(self.id))
@@ -226,7 +223,7 @@ impl RunningMember {
     }
 
     /// Fails if one answer alone proves that this member was removed, or has run from another directory.
-    fn check_answer(&self, known: &Cluster) -> Result<(), Unwelcome> {
+    pub(crate) fn check_answer(&self, known: &Cluster) -> Result<(), Unwelcome> {
         let is_same_cluster =
             known.id() == self.cluster.id() || is_variant(self.cluster.id(), known.id());
         let may_be_ours = is_same_cluster && !self.has_leader && !self.history.is_settled;

@@ -22,11 +22,8 @@ impl StartingMember<'_> {
     ) -> Result<(), SetupError> {
         let mut directory_ids = own.known_directory_ids();
         directory_ids.insert(own.id, own.directory_id);
-        let ours = &own
-            .cluster
-            .clone()
-            .with_directory_ids(directory_ids)
-            .with_history(own.history().history);
+        let history = own.history().history;
+        let ours = &own.cluster.clone().with_directory_ids(directory_ids).with_history(history);
         let mut rounds = self.rounds(DEFAULT_TIMEOUT).planning(own.id, ours);
 
         let nonce = Some(random_id());

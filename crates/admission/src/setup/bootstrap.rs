@@ -60,10 +60,8 @@ impl StartingMember<'_> {
         let mut last_absence = Duration::ZERO;
         let decide = async |mut evidence: Evidence, _: &mut _| {
             if self.watcher.is_some_and(Watcher::is_stopped) {
-                return Err(SetupError::NoCluster {
-                    silent: Vec::new(),
-                    reasons: vec![STOPPED.into()],
-                });
+                let reasons = vec![STOPPED.into()];
+                return Err(SetupError::NoCluster { silent: Vec::new(), reasons });
             }
             self.check_applications(&mut evidence.peers).await?;
             if may_warn && let Some((_, ours)) = admission.planned() {
@@ -214,10 +212,8 @@ impl StartingMember<'_> {
             let mut admission = Admission::rejoin(recovered, urls, others);
             admission.decide(&answers).map_err(SetupError::Unwelcome)?;
             let reports: Vec<_> = evidence.clusters().cloned().map(Some).collect();
-            let checked = check_membership(
-                MemberIdentity::new(recovered.cluster.id(), recovered.id, urls),
-                &reports,
-            );
+            let own = MemberIdentity::new(recovered.cluster.id(), recovered.id, urls);
+            let checked = check_membership(own, &reports);
             Ok(Next::Done(!matches!(checked, Err(Unwelcome::NotItsPlace { .. }))))
         };
         self.rounds(DEFAULT_TIMEOUT).run(decide).await

@@ -60,7 +60,7 @@ pub enum SetupError {
     },
     /// The directory already holds a member. A backup is restored only into a directory without one.
     #[error(
-        "{} holds a member: restart it with `found` or `join`, or with `start`; or restore into an empty directory",
+        "{} holds a member: restart it with `start`, or restore into an empty directory",
         dir.display()
     )]
     NotEmpty {
@@ -80,7 +80,7 @@ pub enum SetupError {
         source: oarlock_core::RestoreError,
     },
     /// The code of a start that was given to `NodeSetup::spawn` has panicked.
-    #[error("the start has panicked")]
+    #[error("the start has panicked: the panic's own message names the code to correct")]
     Panicked,
     /// The other initial members refuse this one.
     #[error("{objection}{}", advice(.0), objection = .0)]

@@ -35,8 +35,8 @@ pub struct Intent {
     pub is_server: bool,
     /// The program's application, if it has a name.
     pub application: Option<Application>,
-    /// The term in which a founder begins that is restored from a backup.
-    pub restored_term: u64,
+    /// The lowest term of a founder that is restored from a backup, and of a sole voter that is to be rescued (V11).
+    pub lowest_term: u64,
     /// Whether an empty cluster is bootstrapped only when all its founders answer. A silent one may have the data.
     pub awaits_all_founders: bool,
     /// Whether a member without data replaces the one that has run at its URL.
@@ -133,7 +133,7 @@ impl Intent {
             reads,
             is_server: false,
             application: None,
-            restored_term: 1,
+            lowest_term: 1,
             awaits_all_founders: goal.may_join(),
             replaces: false,
             repairs: false,

@@ -305,10 +305,8 @@ impl StartingMember<'_> {
             JoinAnswer::NotInvited => return Err(SetupError::NotInvited { url }),
             JoinAnswer::Started => return Err(SetupError::InUse { url }),
             JoinAnswer::Needs(library, machine) => {
-                return Err(SetupError::Level {
-                    needed: Levels::new(library, machine),
-                    reads: self.intent.reads,
-                });
+                let needed = Levels::new(library, machine);
+                return Err(SetupError::Level { needed, reads: self.intent.reads });
             }
             JoinAnswer::Later(reason) => return Err(not_admitted(member, &reason)),
         }

@@ -93,10 +93,8 @@ impl Survivor {
 
     /// Whether a peer was wiped, and has bootstrapped again. Without a leader, its list of members does not show that.
     pub(super) fn knows_other_directory(&self, end: &LogEnd) -> bool {
-        self.directory_ids
-            .get(&end.member)
-            .zip(end.directory_id)
-            .is_some_and(|(was, is)| *was != is)
+        let known = self.directory_ids.get(&end.member);
+        known.zip(end.directory_id).is_some_and(|(was, is)| *was != is)
     }
 
     /// Whether a peer that answers for another cluster shows that no rescue from this history has led there. It may be
@@ -184,10 +182,8 @@ impl StartingMember<'_> {
             } else if evidence.listened < time {
                 Ok(Next::Listen)
             } else {
-                Err(SetupError::CopyAfterRescue {
-                    url: self.intent.url(),
-                    recorded: recorded.clone(),
-                })
+                let url = self.intent.url();
+                Err(SetupError::CopyAfterRescue { url, recorded: recorded.clone() })
             }
         };
         rounds.run(decide).await
@@ -268,11 +264,8 @@ impl StartingMember<'_> {
             if is_complete && !may_restart {
                 warn_of_unresolved(&evidence.peers);
             }
-            Ok::<_, SetupError>(if is_complete || may_restart {
-                Next::Done(())
-            } else {
-                Next::Listen
-            })
+            let is_done = is_complete || may_restart;
+            Ok::<_, SetupError>(if is_done { Next::Done(()) } else { Next::Listen })
         };
         rounds.run(gather).await?;
         Ok(survivors)
@@ -332,10 +325,9 @@ impl StartingMember<'_> {
         if has_majority && own.end.out.is_some() && survivors.split.is_empty() {
             return Ok(RescueNeed::Restart); // which reports the verdict, and its remedy
         }
-        if has_majority && survivors.fellows_agree() {
-            return Err(SetupError::MajorityAnswers {
-                urls: survivors.fellows.into_keys().collect(),
-            });
+        if has_majority && survivors.fellows_agree() && !survivors.ends_usual_start {
+            let urls = survivors.fellows.into_keys().collect();
+            return Err(SetupError::MajorityAnswers { urls });
         }
 
         // Another process may have writes that this log lacks.

@@ -57,11 +57,10 @@ impl StartingMember<'_> {
             let rivals: Vec<_> = rivals.map(|peer| peer.url.clone()).collect();
             if !rivals.is_empty() {
                 let error = SetupError::RestoredBesideOther { urls: rivals };
-                return if is_rescue {
-                    Err(error)
-                } else {
-                    Ok(Next::Wait(error.to_string(), error))
-                };
+                if is_rescue {
+                    return Err(error);
+                }
+                return Ok(Next::Wait(error.to_string(), error));
             }
 
             let mut ends = evidence.peers.iter().filter_map(LogEnd::told_by);

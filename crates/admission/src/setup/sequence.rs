@@ -7,7 +7,8 @@ use oarlock_core::StartError;
 use oarlock_core::bootstrap::{
     Boot, BootError, Recovered, boot, bootstrap_as_admitted, inspect, newest_stored,
 };
-use oarlock_logstore::{LogState, LogStore, WalStore};
+use oarlock_logstore::raft::eraftpb::HardState;
+use oarlock_logstore::{LogBatch, LogError, LogState, LogStore, WalStore};
 
 use super::directory::{Directory, Log};
 use super::peers::StartingMember;
@@ -471,6 +472,10 @@ impl<'a, P: Program> Start<'a, P> {
 
     fn boot(&mut self, how: &Boot) -> Result<(), SetupError> {
         let log = self.log.as_mut().expect(IN_ORDER);
+        if matches!((how, &self.progress.rescue_need), (Boot::Restart, Some(RescueNeed::Alone))) {
+            raise_term(log, self.member.intent.lowest_term).map_err(StartError::from)?;
+        }
+
         let snapshots = log.snapshots();
         let rescued = match how {
             Boot::Standalone(options) => self.program.rescue(log, *options),
@@ -480,22 +485,13 @@ impl<'a, P: Program> Start<'a, P> {
             (Ok(Some(recovered)), ..) => Ok(recovered),
             (Err(ReplayError::Boot(error)), ..) => Err(error),
             (Err(source), ..) => {
-                return Err(SetupError::Replay {
-                    dir: self.disk.dir.clone(),
-                    source: source.into(),
-                });
+                let dir = self.disk.dir.clone();
+                return Err(SetupError::Replay { dir, source: source.into() });
             }
             (Ok(None), Boot::New { id, cluster }, Some(backup)) => {
-                let term = self.member.intent.restored_term;
-                bootstrap_as_admitted(
-                    log,
-                    &*snapshots,
-                    *id,
-                    cluster,
-                    backup,
-                    self.admitted_cluster,
-                    term,
-                )
+                let term = self.member.intent.lowest_term;
+                let admitted = self.admitted_cluster;
+                bootstrap_as_admitted(log, &*snapshots, *id, cluster, backup, admitted, term)
             }
             (Ok(None), ..) => boot(log, &*snapshots, how),
         };
@@ -591,6 +587,18 @@ impl<'a, P: Program> Start<'a, P> {
         };
         Refused { cause: error.into(), not_repaired: None }
     }
+}
+
+/// A sole voter needs no rescue, but its data may be a copy from before later terms (V11).
+fn raise_term(log: &mut WalStore, lowest: u64) -> Result<(), LogError> {
+    let stored = log.state()?.hard_state;
+    if stored.term >= lowest {
+        return Ok(());
+    }
+
+    let raised = HardState { term: lowest, vote: 0, ..stored };
+    log.append(&LogBatch { hard_state: Some(raised), ..LogBatch::default() })?;
+    log.sync()
 }
 
 fn file_error<E>(error: FileError) -> Cause<E> {

@@ -26,6 +26,9 @@ pub(super) struct Survivors {
     pub(super) rescued: Option<String>,
     /// The peers of another history, with this member's cluster id or with the id of one of its peers.
     pub(super) other_history: BTreeSet<String>,
+    /// Whether the answer of one of those would end an ordinary start, even beside a majority. So it is for founders
+    /// that were wiped, and have bootstrapped again while the real survivor was away.
+    pub(super) ends_usual_start: bool,
     /// The peers in quarantine. They count for no majority, but one of them may have the newest log.
     quarantined: BTreeMap<String, Option<LogEnd>>,
     /// The peers that may have acknowledged other writes than this member, so that neither log is the newer one.
@@ -250,6 +253,7 @@ impl Survivors {
         } else if objects && is_later {
             self.rescued = Some(url);
         } else if objects || end.is_some_and(|end| own.knows_other_directory(&end)) {
+            self.ends_usual_start |= theirs.is_some_and(|it| own.running.check_answer(it).is_err());
             self.other_history.insert(url);
         } else {
             self.add(own, &url, end, fitness);

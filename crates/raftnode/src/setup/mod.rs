@@ -307,8 +307,7 @@ impl NodeSetup {
             return Err(SetupError::Level { needed: bootstrap_levels, reads: intent.reads });
         }
 
-        // A backup does not say which terms its cluster has reached since (V11).
-        let intent = Intent { bootstrap_levels, restored_term: unix_seconds(), ..intent };
+        let intent = Intent { bootstrap_levels, ..intent };
         let dir = self.dir.clone();
         self.run(&intent, Some(backup), machine).map_err(|error| match error {
             SetupError::Start(StartError::Restore(source)) => SetupError::Backup { dir, source },
@@ -357,6 +356,7 @@ impl NodeSetup {
             repairs: self.joins.repairs,
             founding_delay: self.founding_delay.unwrap_or(self.config.founding_delay),
             timeout: self.join_timeout,
+            lowest_term: unix_seconds(), // neither a backup nor a copy tells which terms its cluster has reached since
             answer_timeout: answer_timeout(self.config.election_timeout()),
             ..Intent::new(goal, &self.url, &members, levels)
         })

@@ -151,6 +151,21 @@ fn a_restore_and_a_rescue_go_on_from_the_clock() {
     assert_eq!(rescued.propose("two").wait().expect("applied").output, 2);
 }
 
+/// Its directory may be a copy from before later terms, or from before its cluster grew.
+#[test]
+fn the_rescue_of_a_sole_voter_goes_on_from_the_clock_too() {
+    let before = clock();
+    let sites = Sites::new(1);
+    let node = sites.start(0, 1, StartMode::Plain).wait().expect("it starts");
+    node.propose("one").wait().expect("applied");
+    assert!(token(&node) < before);
+    drop(node);
+
+    let rescued = sites.start(0, 1, StartMode::Rescue).wait().expect("it starts");
+    assert!(token(&rescued) > before, "V11: the term of a sole voter's rescue");
+    assert_eq!(rescued.propose("two").wait().expect("applied").output, 2);
+}
+
 #[test]
 fn a_start_that_is_dropped_runs_to_its_end_and_stops_its_node() {
     let sites = Sites::new(1);

@@ -31,7 +31,7 @@ pub(crate) fn of(config: &Config) -> Intent {
         reads: supported_levels(MAX_LEVEL).lower(config.max_levels),
         is_server: true,
         application: None,
-        restored_term: 1,
+        lowest_term: 1,
         awaits_all_founders: !config.bootstraps_with_majority,
         replaces: config.self_repair,
         repairs: config.self_repair,

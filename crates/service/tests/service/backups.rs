@@ -33,7 +33,7 @@ fn three_founders_restore_one_backup_of_a_hash_map_and_restart() {
     assert_eq!(nodes.each_ref().map(total), [50; 3]);
     assert_eq!(nodes[1].propose(0).wait().ok(), Some(51));
     drop(nodes);
-    fails(restore(0).wait(), "holds a member: restart it with `found` or `join`");
+    fails(restore(0).wait(), "holds a member: restart it with `start`");
     let mut nodes = sites.found(3);
     assert_eq!(total(&nodes[2]), 51);
 

@@ -85,6 +85,12 @@ fn a_wiped_founder_that_its_own_cluster_refuses_is_told_to_be_replaced() {
     });
 }
 
+/// Most founders were wiped and have bootstrapped again, when the real survivor returns. Its answer ends their starts.
+#[test]
+fn a_refused_rescue_advises_no_start_that_a_survivor_would_end() {
+    Tally::of(158, "OARLOCK_SEED=158", World::run).conclude(&[]);
+}
+
 #[test]
 fn a_removed_member_that_was_rescued_goes_on_while_a_joiner_replays_the_removal() {
     const RESCUED: usize = 2;

@@ -230,12 +230,7 @@ impl World {
             // A member that a rescue has left out is told to make a backup from its directory.
             let is_left_out = refusal.is_some_and(|it| it.text.contains("by the rescue of"))
                 && self.histories.iter().any(|it| it.rescued_from == Some(own.history));
-            // A wiped founder that has bootstrapped again hears from a survivor that the real data is gone.
-            let is_double = refusal.is_some_and(|it| {
-                it.text.contains("its data is gone") && it.source != Some(own.history)
-            });
             if is_left_out
-                || is_double
                 || refusal.is_some_and(|it| it.is_removal)
                     && self.histories[own.history].was_removed(own.id)
             {
