@@ -21,7 +21,7 @@ use crate::{Error, log};
 /// The host's record, and the host's first fatal error.
 pub(crate) struct Guard {
     pub(crate) host: u32,
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
     pub(crate) record: Record,
     /// Locked before the record and the failure.
     pub(crate) handshakes: Mutex<Handshakes>,

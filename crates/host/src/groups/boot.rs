@@ -221,7 +221,7 @@ impl<M: Machines> Groups<M> {
         }
         cause == Bootstrap::Called
             && self.tombstones_prevent_majority(id, hosts)
-            && !self.runs_elsewhere(id, hosts, cluster)
+            && !self.clusters_on(hosts, id).any(|known| known == cluster.id())
     }
 
     /// Whether too many of the other `founders` have had a member of a deleted group with this id. Their tombstones
@@ -232,12 +232,10 @@ impl<M: Machines> Groups<M> {
         !quorum::has_majority(founders, |host| !former.contains(host))
     }
 
-    /// Whether one of the `hosts` says that it runs the group as this `cluster`.
-    fn runs_elsewhere(&self, group: u64, hosts: &BTreeSet<u32>, cluster: &Cluster) -> bool {
-        self.engine.scheduler.mode == Mode::Threads
-            && hosts
-                .iter()
-                .any(|host| self.engine.links.cluster_on(*host, group) == Some(cluster.id()))
+    /// The ids of the clusters as which the `hosts` say that they run the group. A manual host asks none of them.
+    fn clusters_on(&self, hosts: &BTreeSet<u32>, group: u64) -> impl Iterator<Item = u64> {
+        let asked = hosts.iter().filter(move |_| self.engine.scheduler.mode == Mode::Threads);
+        asked.filter_map(move |host| self.engine.links.cluster_on(*host, group))
     }
 
     /// Refuses a new group with a `lost` founder, unless the group already runs on another host. Such a group may need
@@ -248,8 +246,7 @@ impl<M: Machines> Groups<M> {
         living: &BTreeSet<u32>,
         lost: u32,
     ) -> Result<(), Error> {
-        let runs_elsewhere = self.engine.scheduler.mode == Mode::Threads
-            && living.iter().any(|host| self.engine.links.cluster_on(*host, group).is_some());
+        let runs_elsewhere = self.clusters_on(living, group).next().is_some();
         if runs_elsewhere { Ok(()) } else { Err(Error::LostHost { host: lost }) }
     }
 
@@ -260,8 +257,7 @@ impl<M: Machines> Groups<M> {
         cluster: &Cluster,
         hosts: &BTreeSet<u32>,
     ) -> Result<(), Error> {
-        let asked = hosts.iter().filter(|_| self.engine.scheduler.mode == Mode::Threads);
-        let known = asked.filter_map(|host| self.engine.links.cluster_on(*host, group));
+        let known = self.clusters_on(hosts, group);
         let answers: Vec<_> = known.map(|id| Answer::Member(Cluster::new(id))).collect();
         match Admission::bootstrap(self.engine.guard.host.into(), cluster).decide(&answers) {
             Ok(Decision::Start) => Ok(()),
@@ -574,7 +570,8 @@ impl<M: Machines> Claim<M> {
         let endpoint = Arc::clone(&replica.endpoint);
         let builder =
             NodeBuilder::new(settings.config.clone(), recovered, Box::new(store), snapshots)
-                .publish(name_of(group.id, engine.guard.host), Vec::new());
+                .publish(name_of(group.id, engine.guard.host), Vec::new())
+                .data_dir(&engine.guard.dir);
         let (node, hosted) = machines
             .customize(group.into(), builder)
             .start_hosted(machine, replica.runtime(), |handler| {

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use oarlock_host::grouplog::{LogBatch, LogStore};
-use oarlock_host::raftnode::SnapshotView;
+use oarlock_host::raftnode::error::OperationError;
 use oarlock_host::raftnode::transport::{MemNetwork, TcpOptions};
+use oarlock_host::raftnode::{SavedBackup, SnapshotView};
 use oarlock_host::{Error, Host, Obstacle, RescuePlan};
 use oarlock_transport::tls::{Authority, Request, Tls, TlsOptions};
 
@@ -65,6 +66,22 @@ fn a_backup_that_can_be_read_only_once_is_refused_by_a_host() {
     let refused = host.restore(2, [1], 0, &mut OneShot(content));
     assert!(matches!(refused, Err(Error::Boot { group: 2, .. })), "H16: {refused:?}");
     host.restore(2, [1], 0, &mut backup).expect("nothing was stored");
+    assert_eq!(append(&host, 2, 6), 2);
+}
+
+#[test]
+fn a_backup_is_saved_only_outside_the_hosts_directory() {
+    let sites = Sites::new(1);
+    let host = sites.start(1);
+    let group = host.create(1, [1]).expect("it is bootstrapped");
+    append(&host, 1, 5);
+
+    let inside = group.save_backup(sites.path(1).join("backup"), WAIT_TIMEOUT).wait();
+    assert_matches!(inside, Err(OperationError::Backup { .. }));
+
+    let path = sites.dir.path().join("backup");
+    group.save_backup(&path, WAIT_TIMEOUT).wait().expect("saved");
+    host.restore(2, [1], 0, &mut SavedBackup::open(&path).expect("whole")).expect("restored");
     assert_eq!(append(&host, 2, 6), 2);
 }
 

@@ -229,7 +229,8 @@ impl NodeState {
     ) -> Result<Self, StartError> {
         let is_hosted = host.is_some();
         let kind = if is_hosted {
-            NodeKind::Hosted { event_loop: OnceLock::new(), is_asleep: AtomicBool::new(false) }
+            let dir = options.data_dir;
+            NodeKind::Hosted { event_loop: OnceLock::new(), is_asleep: AtomicBool::new(false), dir }
         } else {
             let check = MembershipCheck::new(recovered, options.data_dir, options.derived_url)?;
             let membership_check = Box::new(check);

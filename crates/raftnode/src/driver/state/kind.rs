@@ -1,5 +1,6 @@
 //! The two kinds of node, and the state that only one of them has.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{OnceLock, Weak};
 
@@ -22,6 +23,9 @@ pub(super) enum NodeKind {
         event_loop: OnceLock<Weak<dyn EventLoop>>,
         /// Whether the node needs no ticks, as of its last pass.
         is_asleep: AtomicBool,
+        /// The directory of the owner's data.
+        #[cfg_attr(not(feature = "wal"), expect(dead_code, reason = "only a backup asks for it"))]
+        dir: Option<PathBuf>,
     },
 }
 
@@ -50,7 +54,10 @@ impl NodeState {
     /// See [`NodeBuilder::data_dir`](crate::NodeBuilder::data_dir).
     #[cfg(feature = "wal")]
     pub(crate) fn data_dir(&self) -> Option<&std::path::Path> {
-        self.membership_check()?.dir.as_deref()
+        match &self.kind {
+            NodeKind::Threads { membership_check, .. } => membership_check.dir.as_deref(),
+            NodeKind::Hosted { dir, .. } => dir.as_deref(),
+        }
     }
 
     /// Lets [`ask_node`](Self::ask_node) run the event loop of a hosted node.
