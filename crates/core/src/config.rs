@@ -440,9 +440,8 @@ impl Config {
     /// is reported to [`Observer::states_differ`](crate::Observer::states_differ), and in
     /// `NodeHandle::comparison`. A group that sleeps on a host is compared when it next has work.
     ///
-    /// Needs a [`StateMachine::fingerprint`](crate::StateMachine::fingerprint) and library level 2. Until the cluster
-    /// has that, nothing is compared. Defaults to zero, which means never. Give all members the same value, because
-    /// each of them may lead.
+    /// Needs a [`StateMachine::fingerprint`](crate::StateMachine::fingerprint). Defaults to zero, which means never.
+    /// Give all members the same value, because each of them may lead.
     pub const fn comparison_interval(mut self, interval: Duration) -> Self {
         self.0.comparison_interval = interval;
         self

@@ -273,7 +273,7 @@ impl<B: Backend> BatchLoop<B> {
         pin: Option<ReplyPin>,
         state: &MemberState,
     ) {
-        complete_header(&mut reply, state);
+        complete_header(&mut reply, &state.vitals);
         let Some(pin) = pin else { return self.send_reply(&mut call, &reply, None) };
         let mut reply = pin.resume(reply);
         match self.api.complete_few(&mut reply, call.peer.budget()) {

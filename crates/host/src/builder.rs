@@ -276,50 +276,35 @@ impl HostBuilder {
         clock: Clock,
         connect: impl FnOnce(Identity) -> Result<Arc<T>, Error>,
     ) -> Result<(Arc<Groups<M>>, Arc<T>), Error> {
-        let Self {
-            id,
-            dir,
-            hosts,
-            token,
-            config,
-            log,
-            mmap,
-            snapshot_vfs,
-            workers,
-            memory,
-            log_bytes,
-            trusts_directory,
-            restore,
-            ..
-        } = self;
+        let id = self.id;
         if id == 0 {
             return Err(Error::ZeroId);
         }
-        if dir.as_os_str().is_empty() {
+        if self.dir.as_os_str().is_empty() {
             return Err(Error::NoDirectory);
         }
 
         // Snapshot directories are opened later, when the working directory may have changed.
-        let dir = snapshot_vfs.absolute(&dir).unwrap_or(dir);
+        let dir = self.snapshot_vfs.absolute(&self.dir).unwrap_or(self.dir);
 
         // A member that replayed a split from before it was added would hold keys of other groups. A child could not
         // elect a leader if only a learner held its state (H9).
-        let config = config.hosted();
+        let config = self.config.hosted();
         config.validate()?;
         let tick = config.heartbeat_interval.max(Duration::from_millis(1));
         let timing = Timing { tick, election_ticks: config.election_ticks };
 
-        let log = match mmap {
-            Some(on) => log.mmap(on),
-            None => log,
+        let log = match self.mmap {
+            Some(on) => self.log.mmap(on),
+            None => self.log,
         };
-        let token_id = token_id(&token);
+        let token_id = token_id(&self.token);
         let log = log.open_or_create(dir.join("log"))?;
         config.validate_log(log.max_batch())?;
 
-        let restore = restore.as_deref();
+        let restore = self.restore.as_deref();
         let record =
-            mode.with_ids(|| Record::open(&log, id, token_id, trusts_directory, restore))?;
+            mode.with_ids(|| Record::open(&log, id, token_id, self.trusts_directory, restore))?;
         if let Some(name) = restore {
             mode.with_ids(|| adopt_copy(&log, &record, name))?;
         }
@@ -346,16 +331,17 @@ impl HostBuilder {
             Arc::downgrade(&guard) as _,
             batch_wakes,
         ));
-        let scheduler = Arc::new(Scheduler::new(mode, clock, Budgets::new(memory), workers));
+        let budgets = Budgets::new(self.memory);
+        let scheduler = Arc::new(Scheduler::new(mode, clock, budgets, self.workers));
 
         let (watchdog, passes, syncs, meters) = Default::default();
         let engine =
             Engine { guard, log, scheduler, jobs, links, router, watchdog, passes, syncs, meters };
-        let snapshots = SnapshotDirs { root: dir.join("snapshots"), vfs: snapshot_vfs };
-        let groups =
-            Groups::new(engine, machines, Settings { config, token_id, snapshots, log_bytes });
+        let snapshots = SnapshotDirs { root: dir.join("snapshots"), vfs: self.snapshot_vfs };
+        let settings = Settings { config, token_id, snapshots, log_bytes: self.log_bytes };
+        let groups = Groups::new(engine, machines, settings);
 
-        let mut others = hosts.iter().filter(|(host, _)| **host != id);
+        let mut others = self.hosts.iter().filter(|(host, _)| **host != id);
         let added = others.try_for_each(|(host, url)| groups.engine.add_host(*host, url));
         if let Err(error) = added.and_then(|()| reopen(&groups, mode)) {
             groups.clear();

@@ -167,10 +167,7 @@ impl Journal {
                 let data = Bytes::copy_from_slice(&entry.data); // its proofs share this buffer
                 let journal_entries =
                     JournalBatch::decode(data).map_err(|_| Error::Foreign)?.journal_entries;
-                lone_proofs += journal_entries
-                    .iter()
-                    .filter(|journal_entry| journal_entry.is_lone_proof())
-                    .count();
+                lone_proofs += journal_entries.iter().filter(|entry| entry.is_lone_proof()).count();
                 journal.add(journal_entries);
             }
         }
@@ -222,11 +219,8 @@ impl Journal {
                 return true;
             }
             *origin = Origin { split: origin.split, ..Origin::default() };
-            let is_deleted = self
-                .deleted
-                .range((group, cluster, 0)..=(group, cluster, u64::MAX))
-                .next()
-                .is_some();
+            let deletions = (group, cluster, 0)..=(group, cluster, u64::MAX);
+            let is_deleted = self.deleted.range(deletions).next().is_some();
             origin.split.is_some() && !(is_deleted && self.booted.contains(&(cluster, group)))
         });
 

@@ -265,11 +265,8 @@ impl Start {
             return Err(Objection::Wiped);
         }
         let back = self.number.checked_sub(known.number).ok_or(Objection::RolledBack)?;
-        let nonce = [self.nonce]
-            .iter()
-            .chain(lineage)
-            .nth(usize::try_from(back).unwrap_or(usize::MAX))
-            .copied();
+        let back = usize::try_from(back).unwrap_or(usize::MAX);
+        let nonce = [self.nonce].iter().chain(lineage).nth(back).copied();
         if nonce.is_none_or(|nonce| nonce == known.nonce) {
             Ok(())
         } else {

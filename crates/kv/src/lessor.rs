@@ -221,13 +221,6 @@ impl Lessor {
     pub fn left(&self, id: i64, now: Duration) -> Option<Duration> {
         self.leases.get(&id).map(|lease| lease.end.saturating_sub(now))
     }
-
-    /// The time at which [`next_due`](Self::next_due) will find the next lease, if none is renewed or granted before
-    /// then.
-    #[must_use]
-    pub fn next_end(&self) -> Option<Duration> {
-        self.ends.first().map(|(end, _)| *end)
-    }
 }
 
 /// The deadline of a lease of `ttl` seconds that begins `now`.

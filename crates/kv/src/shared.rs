@@ -53,12 +53,9 @@ pub(crate) struct SharedStore {
     /// Bytes that may be kept for a slow reader.
     pub(crate) allowance: u64,
     pub(crate) hub: Hub,
-    watchers: RwLock<Vec<Watcher>>,
     /// Rises only while `store` is locked for writing.
     users_generation: AtomicU64,
 }
-
-type Watcher = Box<dyn Fn(&Store) + Send + Sync>;
 
 /// Why a read that takes several pieces was not completed.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -88,7 +85,6 @@ impl Shared {
             pins: Mutex::default(),
             allowance,
             hub: Hub::default(),
-            watchers: RwLock::default(),
             users_generation: AtomicU64::new(0),
         }))
     }
@@ -211,13 +207,6 @@ impl Shared {
         look(&self.0.store.read())
     }
 
-    /// Calls `watcher` whenever the latest or the compacted revision has changed, on the thread that changed it and
-    /// before the change is answered. Readers can run meanwhile, but the next change waits, so `watcher` should only
-    /// wake a task.
-    pub fn on_change(&self, watcher: impl Fn(&Store) + Send + Sync + 'static) {
-        self.0.watchers.write().push(Box::new(watcher));
-    }
-
     /// Answers `request` in pieces, so that changes can be applied between the pieces.
     ///
     /// # Errors
@@ -335,12 +324,9 @@ impl Shared {
 
     fn notify(&self, store: RwLockWriteGuard<'_, Store>) {
         let streams = self.0.hub.changed(&store, &self.0.pins, self.0.allowance);
-        let store = RwLockWriteGuard::downgrade(store);
+        let _store = RwLockWriteGuard::downgrade(store);
         for stream in streams.iter() {
             (stream.wake)();
-        }
-        for watcher in self.0.watchers.read().iter() {
-            watcher(&store);
         }
     }
 

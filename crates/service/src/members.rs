@@ -13,7 +13,7 @@ impl<S: Service> Node<S> {
     pub fn invite(&self, url: impl Into<String>) -> Call<()> {
         let url = url.into();
         self.spawn(move |node| {
-            check_url(&url, node.has_tls())?;
+            check_url(&url, node.member.has_tls)?;
             node.finish(node.handle().invite(url, node.timeout))
         })
     }

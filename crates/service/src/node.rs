@@ -41,7 +41,7 @@ pub struct Node<S: Service> {
 pub(crate) struct Member<S: Service> {
     pub(crate) proposer: Arc<Proposer<S::Output>>,
     shared: Arc<Shared<S>>,
-    has_tls: bool,
+    pub(crate) has_tls: bool,
     is_end_wanted: Arc<AtomicBool>,
 }
 
@@ -250,10 +250,6 @@ impl<S: Service> Node<S> {
     /// From now on, a removal is no failure.
     pub(crate) fn expect_end(&self) {
         self.member.is_end_wanted.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn has_tls(&self) -> bool {
-        self.member.has_tls
     }
 
     /// The reason for which the member has ended, which explains `error` too; otherwise `error`.

@@ -39,9 +39,8 @@ impl<S: Service> Node<S> {
         self.spawn(|node| {
             let deadline = node.deadline();
             let take = || {
-                node.handle()
-                    .snapshot_now(deadline.saturating_duration_since(Instant::now()))
-                    .wait()
+                let left = deadline.saturating_duration_since(Instant::now());
+                node.handle().snapshot_now(left).wait()
             };
 
             let accepting = &node.shared().clone_check.accepting_callers;

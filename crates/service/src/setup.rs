@@ -219,7 +219,8 @@ impl<S: Service> Setup<S> {
     /// version. Commands of later versions wait until no member has this limit.
     ///
     /// That program may have an earlier Oarlock, so a member that has run before also keeps the library's level from
-    /// rising.
+    /// rising. If its cluster has raised that level while it was away, as one may in its first seconds, the member is
+    /// refused: start it once without this call.
     pub fn max_version(self, version: u32) -> Self {
         let cap = Levels { machine: version, ..Levels::ALL };
         self.config(|config| config.max_levels(cap).hold_library_level())

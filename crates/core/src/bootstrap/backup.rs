@@ -34,8 +34,8 @@ const TERM: u64 = 1;
 /// from which the backup was taken. No member counts as removed, and no proposal as applied. Members that join later
 /// get the content by a snapshot.
 ///
-/// Two clusters from the same backup and list have the same id. Their history ids keep them apart from library level 5
-/// on; below it, choose another token for the second.
+/// Two clusters from the same backup and list have the same id. Their history ids keep them apart, once each has had a
+/// leader.
 ///
 /// `content` is written out twice, and has to give the same bytes each time, on every founder. It has to be of the
 /// state machine's level in `cluster` ([`Cluster::bootstrapped_at`]; level 0 if that is not called). So pass the stored
@@ -146,11 +146,9 @@ pub fn cluster_of_backup(
 ///
 /// Unlike with [`bootstrap_from_backup`], `cluster` may have learners, its id stays, and the states are not compared:
 /// give different states different ids. Without `content`, the state machine
-/// [keeps its own data](crate::StateMachine::keeps_own_data), and has made it durable with the applied index 1; that
-/// needs library level 3.
+/// [keeps its own data](crate::StateMachine::keeps_own_data), and has made it durable with the applied index 1.
 ///
-/// A [history](Cluster::history) with the index 1 is kept too. Without one, the cluster generates its own at library
-/// level 5.
+/// A [history](Cluster::history) with the index 1 is kept too. Without one, the first leader generates it.
 ///
 /// # Errors
 /// As for [`bootstrap_from_backup`].

@@ -189,12 +189,11 @@ impl KvMachine {
         let PublishedState { store, leases, tokens, counts, .. } = &self.published;
         let is_new_alarm =
             matches!(entry.action, Action::Op(Op::Alarm(_))) && index > self.replay_end;
-        let alarms = || store.with(|store| store.alarms().collect::<Vec<_>>());
-        let alarms_before = is_new_alarm.then(alarms);
+        let alarms_before = is_new_alarm.then(|| quota::alarms(store));
         let reply = counts.applying(&entry.action, || store.apply_entry(entry, answer))?;
 
         if let Some(before) = alarms_before {
-            alarms::log_changes(&before, &alarms());
+            alarms::log_changes(&before, &quota::alarms(store));
         }
         match &entry.action {
             Action::Op(op) => leases.applied(op),

@@ -26,7 +26,7 @@ const QUOTA_POLL: Duration = Duration::from_millis(5);
 
 impl<B: Backend> Api<B> {
     /// Answers a request to list the alarms, or to raise or clear one.
-    pub(super) async fn change_or_list_alarms(
+    pub(super) async fn alarm(
         &self,
         validated: Validated<'_, AlarmRequest>,
     ) -> RpcResult<AlarmResponse> {
@@ -35,7 +35,7 @@ impl<B: Backend> Api<B> {
         if action == AlarmAction::Get {
             self.confirm(&validated).await?; // the read sees every answered write (O24)
             let asked = request.alarm();
-            let mut alarms = self.alarms();
+            let mut alarms = quota::alarms(self.backend.kv());
             alarms.retain(|alarm| asked == AlarmType::None || alarm.alarm() == asked);
             return Ok(Response::new(AlarmResponse { header: self.header(), alarms }));
         }
@@ -49,11 +49,6 @@ impl<B: Backend> Api<B> {
             }
             other => Err(super::kv::mismatch(&other)),
         }
-    }
-
-    /// The alarms that are raised.
-    pub(super) fn alarms(&self) -> Vec<AlarmMember> {
-        quota::alarms(self.backend.kv())
     }
 
     /// The part of the quota that is free now.
@@ -91,7 +86,7 @@ impl<B: Backend> Api<B> {
         let member_id = self.backend.vitals().member_id;
         let alarm = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };
         // One request raises the alarm. Others that come meanwhile only need the answer.
-        if !self.alarms().contains(&alarm)
+        if !quota::alarms(store).contains(&alarm)
             && let Ok(_raising) = self.raising.try_lock()
         {
             log::warn!(

@@ -7,7 +7,6 @@ use std::mem::take;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use oarlock_etcd_proto::{authpb, etcdserverpb as pb};
 use oarlock_kv::auth::{Access, AuthError, Change, Identity, PasswordHash, Permission, Users};
-use oarlock_kv::pb::ResponseHeader;
 use tonic::Response;
 
 use super::{Api, RpcResult};
@@ -15,7 +14,7 @@ use crate::{
     error::Error,
     node::Backend,
     users::Secret,
-    validation::{Caller, Rules, Validated},
+    validation::{Rules, Validated},
 };
 
 /// How often a login begins, if the user's credentials change while the password is verified.
@@ -83,7 +82,7 @@ impl<B: Backend> Api<B> {
         &self,
         validated: Validated<'_, pb::AuthEnableRequest>,
     ) -> RpcResult<pb::AuthEnableResponse> {
-        let header = self.changed(validated.caller, Change::Enable).await?;
+        let header = self.change_users(validated.caller, Change::Enable).await?;
         Ok(Response::new(pb::AuthEnableResponse { header }))
     }
 
@@ -91,7 +90,7 @@ impl<B: Backend> Api<B> {
         &self,
         validated: Validated<'_, pb::AuthDisableRequest>,
     ) -> RpcResult<pb::AuthDisableResponse> {
-        let header = self.changed(validated.caller, Change::Disable).await?;
+        let header = self.change_users(validated.caller, Change::Disable).await?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
@@ -117,7 +116,8 @@ impl<B: Backend> Api<B> {
         let has_password = options.is_none_or(|options| !options.no_password);
         let password = if has_password { Some(self.passwords.hash(password).await?) } else { None };
 
-        let header = self.changed(validated.caller, Change::AddUser { user, password }).await?;
+        let header =
+            self.change_users(validated.caller, Change::AddUser { user, password }).await?;
         Ok(Response::new(pb::AuthUserAddResponse { header }))
     }
 
@@ -146,7 +146,7 @@ impl<B: Backend> Api<B> {
         validated: Validated<'_, pb::AuthUserDeleteRequest>,
     ) -> RpcResult<pb::AuthUserDeleteResponse> {
         let change = Change::DeleteUser { user: validated.request.name };
-        let header = self.changed(validated.caller, change).await?;
+        let header = self.change_users(validated.caller, change).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
     }
 
@@ -163,7 +163,7 @@ impl<B: Backend> Api<B> {
             self.passwords.hash(password).await?
         };
         let change = Change::ChangePassword { user: validated.request.name, password };
-        let header = self.changed(validated.caller, change).await?;
+        let header = self.change_users(validated.caller, change).await?;
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
     }
 
@@ -172,7 +172,7 @@ impl<B: Backend> Api<B> {
         validated: Validated<'_, pb::AuthUserGrantRoleRequest>,
     ) -> RpcResult<pb::AuthUserGrantRoleResponse> {
         let pb::AuthUserGrantRoleRequest { user, role } = validated.request;
-        let header = self.changed(validated.caller, Change::GrantRole { user, role }).await?;
+        let header = self.change_users(validated.caller, Change::GrantRole { user, role }).await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
     }
 
@@ -181,7 +181,7 @@ impl<B: Backend> Api<B> {
         validated: Validated<'_, pb::AuthUserRevokeRoleRequest>,
     ) -> RpcResult<pb::AuthUserRevokeRoleResponse> {
         let pb::AuthUserRevokeRoleRequest { name: user, role } = validated.request;
-        let header = self.changed(validated.caller, Change::RevokeRole { user, role }).await?;
+        let header = self.change_users(validated.caller, Change::RevokeRole { user, role }).await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
     }
 
@@ -190,7 +190,7 @@ impl<B: Backend> Api<B> {
         validated: Validated<'_, pb::AuthRoleAddRequest>,
     ) -> RpcResult<pb::AuthRoleAddResponse> {
         let change = Change::AddRole { role: validated.request.name };
-        let header = self.changed(validated.caller, change).await?;
+        let header = self.change_users(validated.caller, change).await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header }))
     }
 
@@ -223,7 +223,7 @@ impl<B: Backend> Api<B> {
         validated: Validated<'_, pb::AuthRoleDeleteRequest>,
     ) -> RpcResult<pb::AuthRoleDeleteResponse> {
         let change = Change::DeleteRole { role: validated.request.role };
-        let header = self.changed(validated.caller, change).await?;
+        let header = self.change_users(validated.caller, change).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
     }
 
@@ -237,7 +237,7 @@ impl<B: Backend> Api<B> {
         });
         let permission = permission.ok_or(Error::PermissionNotGiven)?;
         let change = Change::GrantPermission { role, permission };
-        let header = self.changed(validated.caller, change).await?;
+        let header = self.change_users(validated.caller, change).await?;
         Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))
     }
 
@@ -247,17 +247,8 @@ impl<B: Backend> Api<B> {
     ) -> RpcResult<pb::AuthRoleRevokePermissionResponse> {
         let pb::AuthRoleRevokePermissionRequest { role, key, range_end } = validated.request;
         let change = Change::RevokePermission { role, key, range_end };
-        let header = self.changed(validated.caller, change).await?;
+        let header = self.change_users(validated.caller, change).await?;
         Ok(Response::new(pb::AuthRoleRevokePermissionResponse { header }))
-    }
-
-    /// Makes a change, and returns the header as an answer holds it.
-    async fn changed(
-        &self,
-        caller: &Caller,
-        change: Change,
-    ) -> Result<Option<ResponseHeader>, Error> {
-        self.change_users(caller, change).await.map(Some)
     }
 
     /// The users for a linearizable read, if the caller still has the right to it.

@@ -8,14 +8,14 @@ use std::{sync::Arc, time::Duration};
 use bytes::{Buf, Bytes};
 use oarlock_grpc::{ConnectionBudget, MESSAGE_HEADER, Reservation};
 use oarlock_kv::{
-    PendingReply, Reply, ReplyPin,
+    PendingReply, ReplyPin,
     command::Action,
     is_read_only,
     pb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, command::Op},
 };
 use prost::Message;
 
-use super::{Api, kv, small_reads::ReadRequest};
+use super::{Api, small_reads::ReadRequest};
 use crate::{
     error::Error,
     node::{Backend, ReplyQueue},
@@ -55,13 +55,6 @@ impl Method {
     /// The method with this path.
     pub(crate) fn at(path: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|method| method.path() == path)
-    }
-}
-
-/// Adds the ids and the term to a reply's header. The state machine does not know them.
-pub(crate) fn complete_header(reply: &mut Reply, member: &MemberState) {
-    if let Some(header) = kv::header(reply) {
-        *header = member.vitals.header(header.revision);
     }
 }
 

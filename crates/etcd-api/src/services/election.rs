@@ -6,10 +6,7 @@ use oarlock_etcd_proto::v3electionpb::{
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use oarlock_kv::{
-    pb::{
-        KeyValue, PutRequest, RangeRequest, ResponseHeader, TxnRequest, event::EventType,
-        request_op::Request as Op,
-    },
+    pb::{KeyValue, PutRequest, RangeRequest, TxnRequest, event::EventType},
     prefix_end,
 };
 use tonic::{Code, Response, Status, codegen::BoxStream};
@@ -17,7 +14,7 @@ use tonic::{Code, Response, Status, codegen::BoxStream};
 use super::{
     Api, RpcResult,
     changes::Changes,
-    lock_queue::{Enqueued, QueueKey, created_at, first, first_of, lock_status, op, prefix},
+    lock_queue::{Enqueued, QueueKey, created_at, first, first_of, lock_status, prefix},
     response_stream::{ResponseSource, ResponseStream},
 };
 use crate::{
@@ -55,8 +52,18 @@ impl<B: Backend> Api<B> {
         let caller = validated.caller;
         let ProclaimRequest { leader, value } = validated.request;
         let (queue_key, lease) = leader_key(leader)?;
-        let header = self.proclaim_at(caller, &queue_key, lease, value).await?;
-        Ok(Response::new(ProclaimResponse { header: Some(header) }))
+
+        // Writes another value to the leader's key. Without a `lease`, the key keeps the one that it has.
+        let is_leader = created_at(&queue_key.key, queue_key.created);
+        let key = queue_key.key;
+        let put = PutRequest { key, value, lease, ignore_lease: lease == 0, ..Default::default() };
+        let txn = TxnRequest::when([is_leader]).and_then([put.into()]);
+        let txn = self.validate(caller, txn).await.map_err(lock_status)?;
+        let answer = self.txn(txn).await.map_err(lock_status)?.into_inner();
+        if !answer.succeeded {
+            return Err(not_leader());
+        }
+        Ok(Response::new(ProclaimResponse { header: Some(answer.header.unwrap_or_default()) }))
     }
 
     pub(super) async fn leader(
@@ -64,9 +71,8 @@ impl<B: Backend> Api<B> {
         validated: Validated<'_, LeaderRequest>,
     ) -> RpcResult<LeaderResponse> {
         let first = first(&prefix(&validated.request.name));
-        let first = self.validate(validated.caller, first).await.map_err(lock_status)?;
-        let found = self.range(first).await.map_err(lock_status)?;
-        let (leader, header) = first_of(found.into_inner());
+        let (leader, header) =
+            self.read_first(validated.caller, first).await.map_err(lock_status)?;
         let leader = leader.ok_or_else(|| Status::unknown("election: no leader"))?;
         Ok(Response::new(LeaderResponse { header: Some(header), kv: Some(leader) }))
     }
@@ -91,7 +97,8 @@ impl<B: Backend> Api<B> {
     ) -> RpcResult<ResignResponse> {
         let caller = validated.caller;
         let (queue_key, _) = leader_key(validated.request.leader)?;
-        let header = self.dequeue(caller, &queue_key).await.map_err(lock_status)?;
+        let is_enqueued = created_at(&queue_key.key, queue_key.created);
+        let header = self.delete_if(caller, is_enqueued).await.map_err(lock_status)?;
         Ok(Response::new(ResignResponse { header: Some(header) }))
     }
 }
@@ -104,29 +111,6 @@ fn not_leader() -> Status {
 fn leader_key(leader: Option<LeaderKey>) -> Result<(QueueKey, i64), Status> {
     let leader = leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))?;
     Ok((QueueKey { key: leader.key, created: leader.rev }, leader.lease))
-}
-
-impl<B: Backend> Api<B> {
-    /// Writes another value to the leader's key. Without a `lease`, the key keeps the one that it has.
-    async fn proclaim_at(
-        &self,
-        caller: &Caller,
-        queue_key: &QueueKey,
-        lease: i64,
-        value: Bytes,
-    ) -> Result<ResponseHeader, Status> {
-        let key = queue_key.key.clone();
-        let put = PutRequest { key, value, lease, ignore_lease: lease == 0, ..Default::default() };
-        let txn = TxnRequest {
-            compare: vec![created_at(&queue_key.key, queue_key.created)],
-            success: vec![op(Op::RequestPut(put))],
-            failure: Vec::new(),
-        };
-
-        let txn = self.validate(caller, txn).await.map_err(lock_status)?;
-        let answer = self.txn(txn).await.map_err(lock_status)?.into_inner();
-        if answer.succeeded { Ok(answer.header.unwrap_or_default()) } else { Err(not_leader()) }
-    }
 }
 
 /// A stream of leaders and their values.

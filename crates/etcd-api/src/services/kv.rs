@@ -17,7 +17,7 @@ use tonic::Response;
 use super::{Api, RpcResult, reads::respond};
 use crate::{
     error::Error,
-    node::Backend,
+    node::{Backend, Vitals},
     replica::quota,
     validation::{Caller, Validated, is_serializable},
 };
@@ -104,19 +104,19 @@ impl<B: Backend> Api<B> {
         Ok(command)
     }
 
-    /// Replicates a change of users or roles, once all members read such changes.
+    /// Replicates a change of users or roles, once all members read such changes. Returns the answer's header.
     pub(super) async fn change_users(
         &self,
         caller: &Caller,
         change: Change,
-    ) -> Result<ResponseHeader, Error> {
+    ) -> Result<Option<ResponseHeader>, Error> {
         let level = self.backend.need_machine_level(Level::Users as u32).await;
         level.map_err(|error| self.name_outdated(error))?;
 
         let bytes = self.backend.kv().with(|store| store.users().added_bytes(&change));
         let _quota = self.reserve_quota(bytes).await?;
         let reply = self.replicate(caller, Action::Users(change)).await?;
-        Ok(self.header_at(reply.revision()))
+        Ok(Some(self.header_at(reply.revision())))
     }
 
     /// Names the members that keep the cluster from the level of users.
@@ -151,9 +151,7 @@ impl<B: Backend> Api<B> {
     /// Replicates `op`. Answers when it is durable on a majority and applied on this member. The reply has no keys.
     pub(super) async fn write(&self, caller: &Caller, op: Op) -> Result<Reply, Error> {
         let mut reply = self.replicate(caller, Action::Op(op)).await?;
-        if let Some(header) = header(&mut reply) {
-            *header = self.header_at(header.revision);
-        }
+        complete_header(&mut reply, &self.backend.vitals());
         Ok(reply)
     }
 }
@@ -167,14 +165,15 @@ pub(super) fn retry_read_once<T>(read: impl Fn() -> Result<T, ReadError>) -> Res
     answer.map_err(Error::from)
 }
 
-/// The header of a reply, which has only the revision.
-pub(super) fn header(reply: &mut Reply) -> Option<&mut ResponseHeader> {
-    match reply {
-        Reply::Put(response) => response.header.as_mut(),
-        Reply::DeleteRange(response) => response.header.as_mut(),
-        Reply::Txn(response) => response.header.as_mut(),
-        _ => None,
-    }
+/// Adds the ids and the term to a reply's header. The state machine does not know them.
+pub(crate) fn complete_header(reply: &mut Reply, vitals: &Vitals) {
+    let header = match reply {
+        Reply::Put(response) => &mut response.header,
+        Reply::DeleteRange(response) => &mut response.header,
+        Reply::Txn(response) => &mut response.header,
+        _ => return,
+    };
+    *header = header.map(|header| vitals.header(header.revision));
 }
 
 /// A reply of the wrong kind. This is a bug, so the client gets an internal error.

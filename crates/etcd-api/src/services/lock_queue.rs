@@ -8,12 +8,11 @@ use bytes::Bytes;
 use oarlock_etcd_proto::etcdserverpb::LeaseGrantRequest;
 use oarlock_kv::{
     pb::{
-        Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp,
+        Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse,
         ResponseHeader, TxnRequest, TxnResponse,
-        compare::{CompareTarget, TargetUnion},
+        compare::CompareResult,
         event::EventType,
         range_request::{SortOrder, SortTarget},
-        request_op::Request as Op,
         response_op::Response as OpResponse,
     },
     prefix_end,
@@ -88,8 +87,8 @@ impl<B: Backend> Api<B> {
         let put = PutRequest { key: key.clone(), value, lease, ..Default::default() };
         let own = RangeRequest { key: key.clone(), ..Default::default() };
         // Writes an existing key too, because the waiter of an earlier call may be about to delete it.
-        let ops = [Op::RequestPut(put), Op::RequestRange(own), Op::RequestRange(first(prefix))];
-        let txn = TxnRequest { success: ops.map(op).into(), ..Default::default() };
+        let success = vec![put.into(), own.into(), first(prefix).into()];
+        let txn = TxnRequest { success, ..Default::default() };
         let answer = self.txn(self.validate(caller, txn).await?).await?.into_inner();
 
         let own = key_in(&answer, 1).unwrap_or_default();
@@ -137,7 +136,7 @@ impl<B: Backend> Api<B> {
     }
 
     /// The first key of a range that `caller` reads.
-    async fn read_first(
+    pub(super) async fn read_first(
         &self,
         caller: &Caller,
         request: RangeRequest,
@@ -147,27 +146,14 @@ impl<B: Backend> Api<B> {
         Ok(first_of(found.into_inner()))
     }
 
-    /// Deletes `queue_key`, if it is still the one that was enqueued.
-    pub(super) async fn dequeue(
-        &self,
-        caller: &Caller,
-        queue_key: &QueueKey,
-    ) -> Result<ResponseHeader, Status> {
-        self.delete_if(caller, created_at(&queue_key.key, queue_key.created)).await
-    }
-
     /// Deletes the key of `condition`, if that holds.
-    async fn delete_if(
+    pub(super) async fn delete_if(
         &self,
         caller: &Caller,
         condition: Compare,
     ) -> Result<ResponseHeader, Status> {
         let delete = DeleteRangeRequest { key: condition.key.clone(), ..Default::default() };
-        let txn = TxnRequest {
-            compare: vec![condition],
-            success: vec![op(Op::RequestDeleteRange(delete))],
-            failure: Vec::new(),
-        };
+        let txn = TxnRequest::when([condition]).and_then([delete.into()]);
         let answer = self.txn(self.validate(caller, txn).await?).await?.into_inner();
         Ok(answer.header.unwrap_or_default())
     }
@@ -248,26 +234,12 @@ fn key_of(prefix: &Bytes, lease: i64) -> Bytes {
 
 /// Holds if `key` was created at `revision`.
 pub(super) fn created_at(key: &Bytes, revision: i64) -> Compare {
-    Compare {
-        key: key.clone(),
-        target: CompareTarget::Create.into(),
-        target_union: Some(TargetUnion::CreateRevision(revision)),
-        ..Default::default()
-    }
+    Compare::create_revision(key.to_vec(), CompareResult::Equal, revision)
 }
 
 /// Holds if `key` was written last at `revision`.
 fn written_at(key: &Bytes, revision: i64) -> Compare {
-    Compare {
-        key: key.clone(),
-        target: CompareTarget::Mod.into(),
-        target_union: Some(TargetUnion::ModRevision(revision)),
-        ..Default::default()
-    }
-}
-
-pub(super) fn op(request: Op) -> RequestOp {
-    RequestOp { request: Some(request) }
+    Compare::mod_revision(key.to_vec(), CompareResult::Equal, revision)
 }
 
 /// The first key that the operation `at` of a transaction has read.

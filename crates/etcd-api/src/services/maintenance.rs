@@ -1,12 +1,12 @@
 //! `etcdserverpb.Maintenance`: status, alarms, hashes, backups, and the transfer of leadership.
 
 use oarlock_etcd_proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeInfo,
-    HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
-    MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
+    DefragmentRequest, DefragmentResponse, DowngradeInfo, HashKvRequest, HashKvResponse,
+    HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest,
+    StatusResponse,
 };
 use oarlock_kv::{Fingerprint, Store};
-use tonic::{Response, codegen::BoxStream};
+use tonic::Response;
 
 use super::{Api, RpcResult, kv::retry_read_once};
 use crate::{
@@ -21,13 +21,6 @@ use crate::{
 const EMPTY_SIZE: i64 = 128;
 
 impl<B: Backend> Api<B> {
-    pub(super) async fn alarm(
-        &self,
-        validated: Validated<'_, AlarmRequest>,
-    ) -> RpcResult<AlarmResponse> {
-        self.change_or_list_alarms(validated).await
-    }
-
     pub(super) async fn status(
         &self,
         _: Validated<'_, StatusRequest>,
@@ -42,7 +35,7 @@ impl<B: Backend> Api<B> {
             errors.insert(0, Error::NoLeader.to_string());
         }
         // Formatted as Go prints etcd's message, with the space at the end, because scripts search for it.
-        errors.extend(self.alarms().iter().map(|alarm| {
+        errors.extend(quota::alarms(self.backend.kv()).iter().map(|alarm| {
             format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name())
         }));
 
@@ -98,14 +91,6 @@ impl<B: Backend> Api<B> {
             compact_revision: compacted,
             hash_revision: revision,
         }))
-    }
-
-    /// Learners send backups too, as in etcd.
-    pub(super) async fn snapshot(
-        &self,
-        validated: Validated<'_, SnapshotRequest>,
-    ) -> RpcResult<BoxStream<SnapshotResponse>> {
-        Ok(Response::new(Box::pin(self.send_snapshot(&validated)?)))
     }
 
     pub(super) async fn move_leader(

@@ -46,8 +46,8 @@ use tokio::time::Instant;
 use tonic::Status;
 
 pub(crate) use backups::Backups;
-pub(crate) use batched::{Dispatch, Method, complete_header};
-pub(crate) use kv::mismatch;
+pub(crate) use batched::{Dispatch, Method};
+pub(crate) use kv::{complete_header, mismatch};
 pub(crate) use learner::ClientVersion;
 use lease::LeaseIds;
 pub(crate) use small_reads::{ReadResponse, ValidatedRead};

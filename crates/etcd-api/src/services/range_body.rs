@@ -104,7 +104,9 @@ impl<B: Backend> Api<B> {
     ) -> Result<Option<(RangeBody, ResponseMemory)>, Error> {
         let Some(listing) = self.measure(request).await? else { return Ok(None) };
         let len = listing.remaining();
-        let mut body = RangeBody::of_length(len)?;
+        let mut head = Vec::with_capacity(MESSAGE_HEADER);
+        put_header(len, &mut head)?;
+        let mut body = RangeBody::starting_with([head.into()]);
         let memory = reserve(Some(budget), len.min(MAX_BUFFERED_BYTES)).await?;
 
         let ahead = if len <= MAX_BUFFERED_BYTES { usize::MAX } else { 1 };
@@ -173,13 +175,6 @@ impl RangeBody {
             listing: None,
             status: Some(Status::new(Code::Ok, "")),
         }
-    }
-
-    /// A body that has only gRPC's header for a message of `bytes`.
-    fn of_length(bytes: usize) -> Result<Self, Error> {
-        let mut head = Vec::with_capacity(MESSAGE_HEADER);
-        put_header(bytes, &mut head)?;
-        Ok(Self::starting_with([head.into()]))
     }
 
     /// Encodes `message` at once, because its values would keep whole pages of the store in memory (K6).

@@ -3,10 +3,7 @@
 use oarlock_grpc::{ConnectionBudget, LimitWarning, ResponseMemory};
 use oarlock_kv::{
     PendingReply, ReadError, Reply,
-    pb::{
-        RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, command::Op,
-        request_op::Request, response_op,
-    },
+    pb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse, command::Op, response_op},
 };
 use tonic::Response;
 
@@ -66,8 +63,8 @@ impl<B: Backend> Api<B> {
         budget: Option<&ConnectionBudget>,
     ) -> Result<(Reply, ResponseMemory), Error> {
         let effect = reply.changed().map(|reply| {
-            let has_failed = matches!(reply, Reply::Txn(txn) if !txn.succeeded);
-            (reply.revision(), if has_failed { " by its failure branch" } else { "" })
+            let branch = if reply.succeeded() { "" } else { " by its failure branch" };
+            (reply.revision(), branch)
         });
 
         let read = read_keys(reply, budget).await;
@@ -120,8 +117,7 @@ impl<B: Backend> Api<B> {
     ) -> Result<(RangeResponse, ResponseMemory), Error> {
         // Outside of a transaction, a negative revision means the latest one.
         let request = RangeRequest { revision: request.revision.max(0), ..request };
-        let success = vec![RequestOp { request: Some(Request::RequestRange(request)) }];
-        let txn = TxnRequest { success, ..Default::default() };
+        let txn = TxnRequest { success: vec![request.into()], ..Default::default() };
 
         let (mut answer, memory) = self.read_txn(&txn, budget).await?;
         match answer.responses.pop().and_then(|op| op.response) {

@@ -11,10 +11,11 @@ use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
 };
-use tonic::{Status, codegen::tokio_stream::wrappers::ReceiverStream};
+use tonic::codegen::{BoxStream, tokio_stream::wrappers::ReceiverStream};
+use tonic::{Response, Status};
 
 use super::{
-    Api, LEADER_POLL,
+    Api, LEADER_POLL, RpcResult,
     backups::{BackupFailure, BackupSlot},
 };
 use crate::{
@@ -29,15 +30,13 @@ const PART_BYTES: usize = 32 << 10;
 /// The parts that are read and hashed at once, while as many are being sent. Each read starts a thread.
 const PARTS_PER_READ: usize = 32;
 
-/// The parts of one backup.
-pub(crate) type Parts = ReceiverStream<Result<SnapshotResponse, Status>>;
-
 impl<B: Backend> Api<B> {
-    /// Begins to send a backup of this member's state. The member need not be the leader.
-    pub(super) fn send_snapshot(
+    /// Begins to send a backup of this member's state. The member need not be the leader, and may be a learner, as in
+    /// etcd.
+    pub(super) async fn snapshot(
         &self,
-        validated: &Validated<'_, SnapshotRequest>,
-    ) -> Result<Parts, Status> {
+        validated: Validated<'_, SnapshotRequest>,
+    ) -> RpcResult<BoxStream<SnapshotResponse>> {
         let caller = validated.caller.clone();
         let generation = validated.generation;
         let slot = self.backups.slot()?;
@@ -63,7 +62,7 @@ impl<B: Backend> Api<B> {
             );
             parts.send(Err(error)).await.ok();
         });
-        Ok(ReceiverStream::new(sent))
+        Ok(Response::new(Box::pin(ReceiverStream::new(sent))))
     }
 
     async fn send_parts(

@@ -9,7 +9,10 @@ use oarlock_kv::pb::{AlarmChange, AlarmMember, AlarmType, command::Op};
 use oarlock_raftnode::status::Difference;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::{node::Backend, replica::own_command};
+use crate::{
+    node::Backend,
+    replica::{own_command, quota},
+};
 
 /// How often the result of the last comparison is looked at.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
@@ -62,12 +65,10 @@ fn missing(backend: &impl Backend, difference: &Difference) -> Vec<AlarmMember> 
         [] => vec![0],
         members => members.iter().copied().filter(|id| cluster.member(*id).is_some()).collect(),
     };
-    backend.kv().with(|store| {
-        let raised: Vec<AlarmMember> = store.alarms().collect();
-        members
-            .into_iter()
-            .map(|member_id| AlarmMember { member_id, alarm: AlarmType::Corrupt.into() })
-            .filter(|alarm| !raised.contains(alarm))
-            .collect()
-    })
+    let raised = quota::alarms(backend.kv());
+    members
+        .into_iter()
+        .map(|member_id| AlarmMember { member_id, alarm: AlarmType::Corrupt.into() })
+        .filter(|alarm| !raised.contains(alarm))
+        .collect()
 }

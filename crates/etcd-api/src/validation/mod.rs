@@ -145,7 +145,7 @@ impl Validator {
             authorized.clone()?;
         }
         let operations = self.reserve_operations(request.operations())?;
-        request.check(self, member)?;
+        request.check(self)?;
         authorized?;
         request.check_cost(&self.store)?;
 

@@ -38,7 +38,7 @@ pub(crate) trait Rules {
     }
 
     /// Checks the content of the request.
-    fn check(&self, _: &Validator, _: &MemberState) -> Result<(), Error> {
+    fn check(&self, _: &Validator) -> Result<(), Error> {
         Ok(())
     }
 
@@ -213,7 +213,7 @@ impl Rules for pb::RangeRequest {
         }
     }
 
-    fn check(&self, _: &Validator, _: &MemberState) -> Result<(), Error> {
+    fn check(&self, _: &Validator) -> Result<(), Error> {
         Ok(check_range(self)?)
     }
 
@@ -227,7 +227,7 @@ impl Rules for pb::PutRequest {
         Needs::CONSENSUS
     }
 
-    fn check(&self, _: &Validator, _: &MemberState) -> Result<(), Error> {
+    fn check(&self, _: &Validator) -> Result<(), Error> {
         Ok(check_put(self)?)
     }
 
@@ -241,7 +241,7 @@ impl Rules for pb::DeleteRangeRequest {
         Needs::CONSENSUS
     }
 
-    fn check(&self, _: &Validator, _: &MemberState) -> Result<(), Error> {
+    fn check(&self, _: &Validator) -> Result<(), Error> {
         Ok(check_delete_range(self)?)
     }
 
@@ -260,7 +260,7 @@ impl Rules for pb::TxnRequest {
         self.success.iter().chain(&self.failure).map(operations_of).sum()
     }
 
-    fn check(&self, validator: &Validator, _: &MemberState) -> Result<(), Error> {
+    fn check(&self, validator: &Validator) -> Result<(), Error> {
         Ok(check_txn(self, validator.limits.max_txn_ops)?)
     }
 
@@ -286,7 +286,7 @@ impl Rules for pb::LeaseGrantRequest {
         Needs::VOTER_AND_LEADER
     }
 
-    fn check(&self, _: &Validator, _: &MemberState) -> Result<(), Error> {
+    fn check(&self, _: &Validator) -> Result<(), Error> {
         if self.ttl > MAX_TTL_SECS { Err(Error::LeaseTooLong) } else { Ok(()) }
     }
 
@@ -300,7 +300,7 @@ impl Rules for pb::MemberAddRequest {
         Needs::CHANGE
     }
 
-    fn check(&self, validator: &Validator, _: &MemberState) -> Result<(), Error> {
+    fn check(&self, validator: &Validator) -> Result<(), Error> {
         check_urls(&self.peer_ur_ls, validator.limits.members_use_tls)
     }
 
@@ -314,7 +314,7 @@ impl Rules for pb::MemberUpdateRequest {
         Needs::CHANGE
     }
 
-    fn check(&self, validator: &Validator, _: &MemberState) -> Result<(), Error> {
+    fn check(&self, validator: &Validator) -> Result<(), Error> {
         check_urls(&self.peer_ur_ls, validator.limits.members_use_tls)
     }
 

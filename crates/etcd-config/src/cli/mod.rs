@@ -303,8 +303,7 @@ pub struct ServeFlags {
     #[arg(value_parser = ["basic".into(), "extensive".into(), PossibleValue::new("").hide(true)])]
     #[arg(help_heading = MONITORING)]
     pub(crate) metrics: String,
-    /// The largest number of learners, checked when this member is asked to add one. A value other than 1 needs library
-    /// level 4.
+    /// The largest number of learners, checked when this member is asked to add one.
     #[arg(long, value_parser = go::number::<u64>, value_name = "N", default_value_t = 1)]
     #[arg(alias = "experimental-max-learners")]
     #[arg(help_heading = CLUSTERING)]

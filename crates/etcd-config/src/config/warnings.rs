@@ -13,7 +13,9 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
 
     let serves_tls = for_clients.iter().chain(&config.listen_metrics).any(|url| url.is_secure);
     if config.client_certificates.is_some() && !serves_tls {
-        warnings.push(unused("--listen-client-urls", "--cert-file"));
+        let warning =
+            "--cert-file has no effect, because no URL in --listen-client-urls begins with https";
+        warnings.push(warning.to_owned());
     }
 
     if config.listen_client.iter().all(|url| url.is_secure)
@@ -50,10 +52,6 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         ));
     }
     warnings
-}
-
-fn unused(urls: &str, cert: &str) -> String {
-    format!("{cert} has no effect, because no URL in {urls} begins with https")
 }
 
 /// In etcd, `0.0.0.0` serves IPv6 too, so its users may rely on that.

@@ -1,7 +1,6 @@
 //! Sends a response of the routes on an HTTP/2 stream.
 
 use std::{
-    fmt,
     future::poll_fn,
     pin::{Pin, pin},
     sync::Arc,
@@ -43,27 +42,14 @@ pub(super) async fn respond_with(
 }
 
 /// Why an answer was not sent.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 enum SendError {
     /// The connection broke, or the client cancelled its request.
-    Client(h2::Error),
+    #[error(transparent)]
+    Client(#[from] h2::Error),
     /// The service failed after it had begun to answer.
+    #[error(transparent)]
     Service(axum::Error),
-}
-
-impl fmt::Display for SendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Client(error) => error.fmt(f),
-            Self::Service(error) => error.fmt(f),
-        }
-    }
-}
-
-impl From<h2::Error> for SendError {
-    fn from(error: h2::Error) -> Self {
-        Self::Client(error)
-    }
 }
 
 async fn send(

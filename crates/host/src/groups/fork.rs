@@ -170,10 +170,8 @@ impl<M: Machines> Groups<M> {
         if !journal_entries.is_empty() {
             // After an error, the next visit or the next change of the record completes the update.
             let guard = Arc::clone(&self.engine.guard);
-            self.engine
-                .jobs
-                .short
-                .push(Box::new(move || _ = guard.record.update_journal(journal_entries)));
+            let record = move || _ = guard.record.update_journal(journal_entries);
+            self.engine.jobs.short.push(Box::new(record));
         }
     }
 }

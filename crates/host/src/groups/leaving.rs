@@ -341,9 +341,8 @@ impl<M: Machines> Groups<M> {
         }
 
         for to in peers.into_iter().filter(|id| *id != from) {
-            self.engine
-                .links
-                .send_lifecycle_with(LifecycleMessage { to, ..message }, Some(proof.clone()));
+            let query = LifecycleMessage { to, ..message };
+            self.engine.links.send_lifecycle_with(query, Some(proof.clone()));
         }
         if let Some(leaver) = self.leavers.write().get_mut(group) {
             leaver.note_query();
@@ -364,10 +363,8 @@ impl<M: Machines> Groups<M> {
             let left =
                 journal.proof(group, cluster).or_else(|| journal.proof_of_split(group, cluster));
             drop(journal);
-            return self
-                .engine
-                .links
-                .send_lifecycle_with(message.answer(LifecycleKind::Gone), left);
+            let gone = message.answer(LifecycleKind::Gone);
+            return self.engine.links.send_lifecycle_with(gone, left);
         }
 
         self.engine.links.send_lifecycle(message.answer(LifecycleKind::NotNeeded));

@@ -72,15 +72,11 @@ impl<M: Machines> Groups<M> {
 
         let (round, last_round) = engine.scheduler.rounds.times(now);
         let is_stuck = engine.watchdog.detect_stall(now, timing.tick);
-        engine
-            .links
-            .heartbeat(now, Health { is_stuck, round, last_round, is_slow: self.is_slow(now) });
+        let health = Health { is_stuck, round, last_round, is_slow: self.is_slow(now) };
+        engine.links.heartbeat(now, health);
         engine.router.wake_affected(&engine.links, wakes);
-        engine.router.wake_dormant(
-            engine.scheduler.warm_up_window(),
-            now,
-            now + 2 * timing.election_timeout(),
-        );
+        let window = engine.scheduler.warm_up_window();
+        engine.router.wake_dormant(window, now, now + 2 * timing.election_timeout());
         engine.scheduler.elections.tick(now, timing.election_timeout());
 
         if !engine.guard.poll_probes(now) {
@@ -115,11 +111,8 @@ impl<M: Machines> Groups<M> {
         let hand_overs = std::mem::take(&mut periodic_work.hand_overs).into_iter();
         periodic_work.hand_overs =
             hand_overs.filter_map(|call| self.advance_hand_over(call, now)).collect();
-        self.engine
-            .scheduler
-            .elections
-            .is_draining
-            .store(!periodic_work.hand_overs.is_empty(), Relaxed);
+        let is_draining = !periodic_work.hand_overs.is_empty();
+        self.engine.scheduler.elections.is_draining.store(is_draining, Relaxed);
         self.take_transfer_requests();
 
         if now >= periodic_work.next_moves {

@@ -195,11 +195,8 @@ impl Router {
                 if let Some(endpoint) = endpoint {
                     endpoint.answer_removal_query(sender, *cluster, message.session);
                 }
-                self.keep_lifecycle(
-                    from,
-                    &message,
-                    LifecycleBody { cluster: *cluster, ..LifecycleBody::default() },
-                );
+                let query = LifecycleBody { cluster: *cluster, ..LifecycleBody::default() };
+                self.keep_lifecycle(from, &message, query);
             }
             Some(Body::LifecycleMessage(lifecycle)) => {
                 self.keep_lifecycle(from, &message, lifecycle.clone());
@@ -246,11 +243,8 @@ impl Router {
         }
 
         let Some(Body::Hello(greeting)) = &message.body else { return };
-        self.keep_lifecycle(
-            from,
-            &message,
-            LifecycleBody { cluster: greeting.cluster, ..LifecycleBody::default() },
-        );
+        let query = LifecycleBody { cluster: greeting.cluster, ..LifecycleBody::default() };
+        self.keep_lifecycle(from, &message, query);
         let origin = greeting.origin.as_deref().cloned().unwrap_or_default();
         let members = if origin.is_renamed { &greeting.renamed_members } else { &greeting.members };
 

@@ -6,6 +6,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::mem::DropGuard;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -53,19 +54,15 @@ thread_local! {
 /// Runs `work`, which must not block, and queues the groups that it wakes only afterwards. If they were queued one by
 /// one, each group would wake a thread, and get a sync or a bundle of its own.
 pub(crate) fn batch_wakes(work: &mut dyn FnMut()) {
-    /// Queues the replicas even after a panic, because a replica that is woken and not queued would never run again.
-    struct Batch(Option<Woken>);
+    let outer = BATCH.replace(Some(Woken::default()));
 
-    impl Drop for Batch {
-        fn drop(&mut self) {
-            let woken = BATCH.replace(self.0.take()).unwrap_or_default();
-            for (work, replicas) in WORKS.into_iter().zip(woken) {
-                enqueue_all(work, replicas);
-            }
+    // Queues the replicas even after a panic, because a replica that is woken and not queued would never run again.
+    let _batch = DropGuard::new(outer, |outer| {
+        let woken = BATCH.replace(outer).unwrap_or_default();
+        for (work, replicas) in WORKS.into_iter().zip(woken) {
+            enqueue_all(work, replicas);
         }
-    }
-
-    let _batch = Batch(BATCH.replace(Some(Woken::default())));
+    });
     work();
 }
 

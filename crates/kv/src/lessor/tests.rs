@@ -22,14 +22,13 @@ fn due(lessor: &mut Lessor, now: Duration) -> Vec<i64> {
 fn a_lease_ends_when_its_length_is_over_and_not_before() {
     let mut lessor = Lessor::new(1, [lease(1, 10), lease(2, 5)], at(100));
     lessor.grant(&Grant { id: 3, ttl: 5 }, at(101));
-    assert_eq!(lessor.next_end(), Some(at(105)));
     assert_eq!(due(&mut lessor, at(105) - Duration::from_nanos(1)), []);
     assert_eq!(due(&mut lessor, at(105)), [2]);
     assert_eq!(lessor.renew(1, at(109)), Renewal::Renewed(10));
     assert_eq!(due(&mut lessor, at(118)), [3]);
     assert_eq!(lessor.left(1, at(118)), Some(SECOND));
     assert_eq!(due(&mut lessor, at(119)), [1]);
-    assert_eq!(lessor.next_end(), None);
+    assert_eq!(due(&mut lessor, at(9999)), []);
 }
 
 #[test]

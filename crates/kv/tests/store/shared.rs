@@ -2,10 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicI64, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use fastrand::Rng;
@@ -249,25 +246,6 @@ fn a_restored_store_ends_the_reads_of_the_one_before() {
     shared.replace(Store::default());
     assert_eq!(reading.step(), Err(ReadError::Replaced));
     assert_eq!(shared.range(&everything()).expect("the latest").count, 0);
-}
-
-#[test]
-fn watchers_hear_of_every_revision_before_it_is_answered() {
-    let (shared, heard) = (Shared::new(Store::default(), 0), Arc::new(AtomicI64::new(0)));
-    let latest = Arc::clone(&heard);
-    shared.on_change(move |store| {
-        latest.store(store.revision() + store.compacted(), Ordering::Relaxed);
-    });
-    for (op, expected) in [
-        (put(1, vec![]), 2 - 1),
-        (put(1, vec![]), 3 - 1),
-        (Op::Compaction(Compaction { revision: 2 }), 3 + 2),
-    ] {
-        shared.apply(&op, Answer::Wanted).expect("valid");
-        assert_eq!(heard.load(Ordering::Relaxed), expected, "after {op:?}");
-    }
-    shared.replace(Store::default());
-    assert_eq!(heard.load(Ordering::Relaxed), 1 - 1, "a restored store is a change");
 }
 
 /// Two lists of everything in one transaction, read in many pieces while another thread changes the store.

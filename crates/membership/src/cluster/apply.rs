@@ -32,18 +32,6 @@ impl Cluster {
         Ok(self.apply_checked(change))
     }
 
-    /// Whether an entry can be applied now, given raft's configuration.
-    ///
-    /// # Errors
-    /// As [`Cluster::apply_entry`].
-    pub fn validate_entry(
-        &self,
-        configuration: &Configuration,
-        entry: &ChangeEntry,
-    ) -> Result<(), ChangeError> {
-        self.clone().apply_entry(configuration, entry).map(drop)
-    }
-
     /// Applies a whole entry, or refuses it without any effect. Checks every step in order, and then raft's own rules
     /// with `configuration`, which is the configuration before the entry.
     ///

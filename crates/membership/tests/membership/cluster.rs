@@ -165,7 +165,7 @@ fn a_joint_change_is_taken_whole_or_not_at_all() {
     assert_eq!(cluster.apply_entry(&start, &half), Err(ChangeError::Exists { id: 1 }));
     let remove_all =
         ChangeEntry::joint(vec![Change::Remove(1), Change::Remove(2)], ConfChangeTransition::Auto);
-    assert_eq!(cluster.validate_entry(&start, &remove_all), Err(ChangeError::LastVoter { id: 2 }));
+    assert_eq!(cluster.apply_entry(&start, &remove_all), Err(ChangeError::LastVoter { id: 2 }));
     assert_eq!(cluster, before);
 
     // Replaces the only voter, in an order that single changes could not take.

@@ -144,8 +144,6 @@ impl NodeBuilder {
 
     /// The priority as a leader and the labels that the node publishes with its name; see
     /// [`NodeHandle::publish_profile`]. Defaults to those that the cluster knows.
-    ///
-    /// The profile is published once the cluster is at library level 3.
     #[must_use]
     pub fn profile(mut self, profile: Profile) -> Self {
         self.options.profile = Some(profile);

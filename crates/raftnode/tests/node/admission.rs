@@ -118,7 +118,6 @@ fn nobody_is_added_or_moved_to_where_they_cannot_be_dialled() {
         is_refused(node.change_members(voter()).wait());
         is_refused(node.change_members(Change::AddLearner(member.clone())).wait());
         is_refused(node.change_members_jointly(vec![voter()]).wait());
-        is_refused(node.enter_joint(vec![voter()]).wait());
         is_refused(node.update_member(id, urls.clone()).wait());
     }
     node.propose("it goes on").wait().expect("a majority of one");

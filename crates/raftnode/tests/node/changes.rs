@@ -4,7 +4,8 @@ use std::assert_matches;
 
 use oarlock_raftnode::NodeEnd;
 use oarlock_raftnode::error::ChangeMembersError;
-use oarlock_raftnode::membership::{Change, ChangeError};
+use oarlock_raftnode::membership::record::ConfChangeTransition;
+use oarlock_raftnode::membership::{Change, ChangeEntry, ChangeError};
 
 use crate::support::{TestCluster, config, member, wait_for};
 
@@ -186,12 +187,14 @@ fn members_are_replaced_jointly() {
 
     let leader = cluster.leader();
     let promoted = vec![Change::AddVoter(member(0x88)), Change::Remove(new.id)];
-    cluster.handle(leader).enter_joint(promoted).wait().expect("it is in force");
+    let enter = ChangeEntry::joint(promoted, ConfChangeTransition::Explicit);
+    cluster.handle(leader).request_change(enter).wait().expect("it is in force");
     let status = cluster.handle(leader).status();
     assert!(status.voters_outgoing.contains(&new.id), "until the proposer leaves it: {status:?}");
     cluster.join(&member(0x88));
     cluster.handle(leader).propose("joint").wait().expect("both majorities are there");
-    cluster.handle(leader).leave_joint().wait().expect("it can be left");
+    let leave = ChangeEntry::leave_joint();
+    cluster.handle(leader).request_change(leave).wait().expect("it can be left");
     let status = cluster.handle(leader).status();
     assert!(status.voters_outgoing.is_empty() && status.voters.contains(&0x88), "{status:?}");
     assert_matches!(cluster.handle(new.id).until_end().wait().expect("it ends"), NodeEnd::Removed);

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use oarlock_service::raftnode::bootstrap::ask_members_with;
-use oarlock_service::raftnode::membership::Change;
+use oarlock_service::raftnode::membership::record::ConfChangeTransition;
+use oarlock_service::raftnode::membership::{Change, ChangeEntry};
 use oarlock_service::raftnode::transport::TcpOptions;
 use oarlock_service::{Error, Node, Setup};
 
@@ -284,7 +285,8 @@ fn the_last_voter_of_a_joint_configuration_needs_the_outgoing_ones_or_a_rescue()
         let sites = Sites::new(3);
         let mut nodes = running(&sites, 3);
         let removals = nodes[1..].iter().map(|node| Change::Remove(node.handle().id()));
-        nodes[0].handle().enter_joint(removals.collect()).wait().expect("it is entered");
+        let enter = ChangeEntry::joint(removals.collect(), ConfChangeTransition::Explicit);
+        nodes[0].handle().request_change(enter).wait().expect("it is entered");
         nodes[0].propose(1).wait().expect("both halves have a majority");
         if has_snapshot {
             nodes[0].handle().snapshot_now(BOUND).wait().expect("a snapshot");

@@ -57,9 +57,8 @@ impl Admission {
 
     /// This member's side of a handshake with `peer`.
     pub fn introduce(&self, core: &Core, gate: &LevelGate, peer: u64) -> PeerInfo {
-        let Identity { id, cluster, incarnation, ref urls, .. } = self.identity;
         let own = LocalNode {
-            id,
+            id: self.identity.id,
             directory_id: self.directory_id,
             start_nonce: self.start,
             vitals: core.vitals(),
@@ -73,11 +72,7 @@ impl Admission {
             secret: core.secret().shown(self.admitted.get(&peer).and_then(|(_, echo)| *echo)),
         };
 
-        let mut info = PeerInfo::new(id, cluster);
-        info.incarnation = incarnation;
-        info.urls = urls.clone();
-        info.hello = own.hello(peer, gate.own());
-        info
+        PeerInfo::from_identity(&self.identity, own.hello(peer, gate.own()))
     }
 
     /// Admits or refuses a peer, as the driver does when its transport asks.

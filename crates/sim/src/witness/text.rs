@@ -4,9 +4,7 @@ use oarlock_core::Role;
 use oarlock_logstore::convert;
 use oarlock_membership::record::ConfChangeTransition;
 use oarlock_membership::{Change, ChangeEntry, Levels};
-use oarlock_wire::{
-    AttributeUpdate, ComparisonStep, Forward, ForwardKind, ForwardReply, Payload, SnapshotHead,
-};
+use oarlock_wire::{AttributeUpdate, ComparisonStep, Forward, ForwardReply, Payload, SnapshotHead};
 use raft::eraftpb::{Entry, EntryType, HardState, Message, MessageType};
 
 /// Bytes of a command that are shown.
@@ -160,12 +158,7 @@ pub fn message(message: &Message) -> String {
 /// A proposal on its way to the leader.
 #[must_use]
 pub fn forward(to: u64, forward: &Forward) -> String {
-    let kind = match forward.kind {
-        ForwardKind::Normal => EntryType::EntryNormal,
-        ForwardKind::ConfChange => EntryType::EntryConfChange,
-        _ => EntryType::EntryConfChangeV2,
-    };
-    let entry = convert::entry(0, 0, kind, forward.data.clone());
+    let entry = convert::entry(0, 0, forward.kind.entry_type(), forward.data.clone());
     format!("forward to {to}: {}", content(&entry))
 }
 

@@ -60,17 +60,10 @@ impl Purpose {
         }
     }
 
-    const fn from_code(code: u32) -> Option<Self> {
-        match code {
-            1 => Some(Self::Lane(Lane::Message)),
-            2 => Some(Self::Lane(Lane::Append)),
-            3 => Some(Self::Snapshot),
-            4 => Some(Self::Query),
-            5 => Some(Self::ReverseLane(Lane::Message)),
-            6 => Some(Self::ReverseLane(Lane::Append)),
-            7 => Some(Self::ReverseSnapshot),
-            _ => None,
-        }
+    fn from_code(code: u32) -> Option<Self> {
+        let direct =
+            [Self::Lane(Lane::Message), Self::Lane(Lane::Append), Self::Snapshot, Self::Query];
+        direct.into_iter().chain(Self::REVERSE).find(|purpose| purpose.code() == code)
     }
 }
 

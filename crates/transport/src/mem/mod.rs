@@ -80,14 +80,9 @@ impl MemNetwork {
         MemTransport::new(Arc::clone(&self.net), identity)
     }
 
-    /// Sets the faults of every link that has no faults of its own.
+    /// Sets the faults of every link.
     pub fn set_faults(&self, faults: Faults) {
         self.net.state.lock().faults = faults;
-    }
-
-    /// Sets the faults of one direction of a link. With `None`, it has those of the network again.
-    pub fn set_link_faults(&self, from: u64, to: u64, faults: Option<Faults>) {
-        self.net.state.lock().link(self.net.seed, from, to).faults = faults;
     }
 
     /// Whether endpoints refuse peer URLs that TCP would refuse, so that tests of a service can get those errors. Off
@@ -150,26 +145,22 @@ struct Net {
 struct NetState {
     endpoints: BTreeMap<u64, Arc<Endpoint>>,
     faults: Faults,
-    links: BTreeMap<(u64, u64), Link>,
+    /// Each direction of a link draws its faults from a generator of its own.
+    links: BTreeMap<(u64, u64), fastrand::Rng>,
     cut: BTreeSet<(u64, u64)>,
     checks_urls: bool,
-}
-
-struct Link {
-    rng: fastrand::Rng,
-    faults: Option<Faults>,
 }
 
 /// The faults of one envelope: an element for each copy, with its delay, and `true` if it may overtake others.
 type Deliveries = Vec<(Duration, bool)>;
 
 impl NetState {
-    fn link(&mut self, seed: u64, from: u64, to: u64) -> &mut Link {
+    fn link(&mut self, seed: u64, from: u64, to: u64) -> &mut fastrand::Rng {
         self.links.entry((from, to)).or_insert_with(|| {
             let seed = seed
                 ^ from.rotate_left(17).wrapping_mul(0x9e37_79b9_7f4a_7c15)
                 ^ to.rotate_left(43);
-            Link { rng: fastrand::Rng::with_seed(seed), faults: None }
+            fastrand::Rng::with_seed(seed)
         })
     }
 }
@@ -187,15 +178,13 @@ impl Net {
 
     fn draw_deliveries(&self, from: u64, to: u64) -> Deliveries {
         let mut state = self.state.lock();
-        let common = state.faults.clone();
-        let link = state.link(self.seed, from, to);
-        link.faults.as_ref().unwrap_or(&common).draw(&mut link.rng)
+        let faults = state.faults.clone();
+        faults.draw(state.link(self.seed, from, to))
     }
 
     fn delay(&self, from: u64, to: u64) -> Duration {
         let mut state = self.state.lock();
-        let common = state.faults.clone();
-        let link = state.link(self.seed, from, to);
-        link.faults.as_ref().unwrap_or(&common).draw_delay(&mut link.rng)
+        let faults = state.faults.clone();
+        faults.draw_delay(state.link(self.seed, from, to))
     }
 }

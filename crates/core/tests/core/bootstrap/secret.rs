@@ -15,7 +15,8 @@ fn the_digest_keeps_its_bytes_in_a_report_and_outlasts_a_restart() {
     assert!(report.ends_with(&[&b"\xaa\x01\x20"[..], &DIGEST].concat()), "field 21");
 
     let cluster = Cluster::decode(&report).expect("a report");
-    let (mut log, snapshots) = (MemStore::new(), MemSnapshots::new());
+    let mut log = MemStore::new();
+    let snapshots = MemSnapshots::new();
     let joining = SecretState::Joining { tentative: None, digest: DIGEST };
     let id = cluster.members().next().expect("a member").id;
     for how in [Boot::Join { id, cluster }, Boot::Restart, Boot::Restart] {

@@ -3,7 +3,8 @@
 use std::assert_matches;
 use std::collections::BTreeSet;
 
-use oarlock_host::raftnode::membership::Change;
+use oarlock_host::raftnode::membership::record::ConfChangeTransition;
+use oarlock_host::raftnode::membership::{Change, ChangeEntry};
 use oarlock_host::raftnode::storage::LogStore;
 use oarlock_host::raftnode::wal::testing::{SimDisk, Unsynced};
 use oarlock_host::{Error, Obstacle, RescuePlan, host_of};
@@ -11,6 +12,11 @@ use oarlock_host::{Error, Obstacle, RescuePlan, host_of};
 use super::shards::Shard;
 use super::site::{Site, TIMEOUT};
 use crate::world::log_options;
+
+/// The joint configuration stays until it is left.
+pub(super) fn enter_joint(changes: Vec<Change>) -> ChangeEntry {
+    ChangeEntry::joint(changes, ConfChangeTransition::Explicit)
+}
 
 pub(super) fn backup(keys: &[u64]) -> Shard {
     Shard { range: 0..100, keys: keys.iter().copied().collect() }
@@ -201,7 +207,8 @@ fn a_joint_configuration_needs_a_majority_of_both_halves() {
     lead(&mut site, 1);
     let leader = site.leader(1).expect("it has one");
     site.steps(200); // removals wait until the members have been connected for a while
-    site.wait(leader.enter_joint(vec![Change::Remove(2), Change::Remove(3)])).expect("all run");
+    let removals = enter_joint(vec![Change::Remove(2), Change::Remove(3)]);
+    site.wait(leader.request_change(removals)).expect("all run");
     site.lose(&[2, 3]);
     assert_eq!(winners(&site.rescue(1).expect("it survives (H17)")), [(1, 1)], "(H17)");
     site.command(1, 1, &[7]);

@@ -1,9 +1,10 @@
 //! A group with a healthy majority accepts writes despite a stuck leader (O45), a removed parent (H13), or a joint
 //! configuration (H4).
 
-use oarlock_host::raftnode::membership::{Change, ChangeRequest, Member};
+use oarlock_host::raftnode::membership::{Change, ChangeEntry, ChangeRequest, Member};
 use oarlock_host::{Awaited, host_of};
 
+use super::cases::enter_joint;
 use super::last_copies::{
     CHILD, LONG, MIDDLE, PARENT, assert_child_serves, awaited, delete, with_key,
 };
@@ -95,7 +96,8 @@ fn an_outgoing_voter_stays_until_its_group_has_left_the_joint_configuration() {
         site.stop(4);
         let new = Member::new(1 << 32 | 4, ["http://4.host.invalid:1"]);
         let leader = site.node(1, PARENT).expect("it runs");
-        let entered = leader.enter_joint(vec![Change::AddVoter(new), Change::Remove(3)]);
+        let entered =
+            leader.request_change(enter_joint(vec![Change::AddVoter(new), Change::Remove(3)]));
         site.wait(entered).expect("the old voters run");
         site.lose(&[2]);
 
@@ -108,7 +110,9 @@ fn an_outgoing_voter_stays_until_its_group_has_left_the_joint_configuration() {
 
         site.start(4);
         site.command(1, PARENT, &[7]);
-        site.wait(site.node(1, PARENT).expect("it runs").leave_joint()).expect("it has a leader");
+        let left =
+            site.node(1, PARENT).expect("it runs").request_change(ChangeEntry::leave_joint());
+        site.wait(left).expect("it has a leader");
         site.until("the outgoing voter has left", |it| it.host(3).groups().is_empty());
     }
 }
@@ -184,7 +188,7 @@ fn a_rescue_frees_a_joint_configuration_that_needs_a_voter_which_has_never_start
     let new = Member::new(2 << 32 | 4, ["http://4.host.invalid:1"]);
     let changes = vec![Change::AddVoter(new), Change::Remove(1 << 32 | 2)];
     site.steps(LONG);
-    let entered = site.node(1, CHILD).expect("it runs").enter_joint(changes);
+    let entered = site.node(1, CHILD).expect("it runs").request_change(enter_joint(changes));
     site.wait(entered).expect("a majority runs");
     site.lose(&[3]);
     site.start(2);

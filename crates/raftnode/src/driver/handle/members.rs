@@ -43,20 +43,9 @@ impl<R: Send + 'static> NodeHandle<R> {
         self.request_change(ChangeEntry::joint(changes, ConfChangeTransition::Implicit))
     }
 
-    /// As [`change_members_jointly`](Self::change_members_jointly), but resolves when the joint configuration is in
-    /// force, and stays in it until [`leave_joint`](Self::leave_joint). Use it, for example, to test the new members
-    /// first.
-    pub fn enter_joint(&self, changes: Vec<Change>) -> Pending<Arc<Cluster>, ChangeMembersError> {
-        self.request_change(ChangeEntry::joint(changes, ConfChangeTransition::Explicit))
-    }
-
-    /// Leaves the joint configuration that [`enter_joint`](Self::enter_joint) entered.
-    pub fn leave_joint(&self) -> Pending<Arc<Cluster>, ChangeMembersError> {
-        self.request_change(ChangeEntry::leave_joint())
-    }
-
     /// As [`change_members`](Self::change_members), for any request, such as one that [names the members that it
-    /// expects](ChangeRequest::expecting).
+    /// expects](ChangeRequest::expecting). A [`ChangeEntry::joint`] with the transition `Explicit` resolves when the
+    /// joint configuration is in force, which stays until [`ChangeEntry::leave_joint`].
     pub fn request_change(
         &self,
         request: impl Into<ChangeRequest>,

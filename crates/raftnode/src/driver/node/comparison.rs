@@ -140,12 +140,8 @@ impl Node {
             let decides_in =
                 self.core.leads_in().filter(|_| service.is_some_and(ServiceWatch::may_decide));
             let Hashes { ordered: fingerprint, unordered } = own.value;
-            self.propose_step(ComparisonStep::Answer {
-                index: own.index,
-                fingerprint,
-                unordered,
-                decides_in,
-            });
+            let index = own.index;
+            self.propose_step(ComparisonStep::Answer { index, fingerprint, unordered, decides_in });
 
             let due = self.shared.after(self.shared.config.effective_request_timeout());
             self.comparisons.fingerprint =

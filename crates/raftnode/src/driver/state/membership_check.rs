@@ -191,11 +191,8 @@ impl MembershipCheck {
             answer
         });
 
-        members
-            .iter()
-            .zip(answers)
-            .filter_map(|(member, known)| Some((member.id, known?)))
-            .collect()
+        let asked = members.iter().zip(answers);
+        asked.filter_map(|(member, known)| Some((member.id, known?))).collect()
     }
 
     /// Asks once, and returns whether the result is final. `objectors` are those of the last round.
@@ -235,10 +232,8 @@ impl MembershipCheck {
         let answers: Vec<_> = others.iter().map(|member| answers.remove(&member.id)).collect();
         check_url_overrides(shared, &answers)?;
 
-        let place = check_membership(
-            MemberIdentity::new(cluster.id(), id, exclusive_urls(shared, &answers)),
-            &answers,
-        );
+        let identity = MemberIdentity::new(cluster.id(), id, exclusive_urls(shared, &answers));
+        let place = check_membership(identity, &answers);
         // A peer may not have applied the update that this member's own log has (M8).
         if !listed.is_some_and(|own| same_urls(&own.peer_urls, &shared.configured_urls)) {
             place.clone()?;

@@ -75,6 +75,7 @@ pub(crate) enum Authority {
     Majority,
 }
 
+#[derive(Default)]
 struct Inquiry {
     suspicion: Suspicion,
     /// This member's term. The verdict of an earlier leader counts for nothing.
@@ -109,18 +110,15 @@ impl Inquiry {
     }
 }
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Default, PartialEq)]
 enum Suspicion {
+    #[default]
     None,
     /// The member was named, and tests its hash at the next comparison.
     Named,
     /// The hash at the comparison `index` is tested. The verdict on it, or on a comparison that has overtaken it, may
     /// come before or after the result.
-    Tested {
-        index: u64,
-        is_steady: Option<bool>,
-        named_by: Option<Authority>,
-    },
+    Tested { index: u64, is_steady: Option<bool>, named_by: Option<Authority> },
 }
 
 impl ServiceWatch {
@@ -135,11 +133,7 @@ impl ServiceWatch {
             settled_hash: AtomicU64::new(0),
             wants_comparison: AtomicBool::new(state.differs()), // its replay may have mended it
             was_unsteady: AtomicBool::new(false),
-            inquiry: Mutex::new(Inquiry {
-                suspicion: Suspicion::None,
-                term: 0,
-                differs_from_leader: false,
-            }),
+            inquiry: Mutex::default(),
         }
     }
 

@@ -34,13 +34,6 @@ pub(super) struct Upgrades {
     outdated: BTreeSet<u64>,
 }
 
-impl Program {
-    /// This version, with a state machine that reads up to `machine_level`.
-    pub(super) const fn newest(machine_level: u32) -> Self {
-        Self { reads: handshake::supported_levels(machine_level), cap: None }
-    }
-}
-
 impl Upgrades {
     /// `machine_level` is the highest that the user's state machine reads.
     pub(super) fn new(random: Random, machine_level: u32) -> Self {
@@ -51,7 +44,7 @@ impl Upgrades {
 
     fn newest(&self) -> Program {
         let machine_level = self.versions.last().map_or(0, |levels| levels.machine);
-        Program::newest(machine_level)
+        Program { reads: handshake::supported_levels(machine_level), cap: None }
     }
 
     /// The program of a member.

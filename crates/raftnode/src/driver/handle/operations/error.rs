@@ -37,7 +37,7 @@ pub enum OperationError {
     )]
     Majority(NotReady),
     /// The state machine has given no view for the backup.
-    #[error("cannot take the backup: {0}")]
+    #[error("cannot take the backup: {0}; see the node's warnings and status, and try again")]
     Wait(#[from] WaitError),
     /// The file of the backup cannot be written. An earlier file of that name is still whole.
     #[error("cannot write the backup {}: {source}", path.display())]
@@ -48,10 +48,10 @@ pub enum OperationError {
         source: io::Error,
     },
     /// The operating system could not start a thread.
-    #[error("cannot start a thread")]
+    #[error("cannot start a thread: raise the limit of threads, or try again later")]
     Thread(#[source] io::Error),
     /// The state machine's view has panicked.
-    #[error("the call has panicked")]
+    #[error("the call has panicked: the panic's own message names the code to correct")]
     Panicked,
 }
 

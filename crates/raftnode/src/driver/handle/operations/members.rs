@@ -69,11 +69,8 @@ impl<R: Send + 'static> Operation<R> {
 
             match readiness {
                 Ok(()) => {
-                    return handle
-                        .change_members(change)
-                        .wait()
-                        .map(drop)
-                        .map_err(OperationError::Members);
+                    handle.change_members(change).wait()?;
+                    return Ok(());
                 }
                 Err(error) if Instant::now() >= connected_by => {
                     return Err(OperationError::Majority(error));
