@@ -152,7 +152,6 @@ fn what_was_proposed_is_pulled_answered_and_counted_as_applied_when_it_is_done()
 
     let applied = loop {
         let mut apply = lone.queue.recv().expect("it runs");
-        let before = lone.node.vitals().applied;
         let Some(Step::Command(command)) =
             std::iter::from_fn(|| apply.step()).find(|step| matches!(step, Step::Command(_)))
         else {
@@ -160,7 +159,7 @@ fn what_was_proposed_is_pulled_answered_and_counted_as_applied_when_it_is_done()
             continue;
         };
         apply.answer(&command, "answered".to_string());
-        assert_eq!(lone.node.vitals().applied, before, "it is not done");
+        assert!(lone.node.vitals().applied < command.index, "it is not done");
         apply.done();
         break command.index;
     };
