@@ -183,8 +183,9 @@ fn with_doctests_of(
             continue;
         }
         let today = read(&root.join(&lib))?;
+        let attributes = "#[cfg(doctest)]\n#[allow(non_camel_case_types)]";
         *edited.entry(lib).or_insert(today) +=
-            &format!("#[cfg(doctest)]\n#[doc = {examples:?}]\nstruct {DOCTEST}_{name};\n");
+            &format!("{attributes}\n#[doc = {examples:?}]\nstruct {DOCTEST}_{name};\n");
     }
     Ok(edited)
 }
