@@ -241,3 +241,30 @@ fn follow_upgrade<S: Service>(handle: &Handle<S>, versions: &Versions) {
 fn is_migration_due<S: Service>(handle: &Handle<S>, version: u32) -> bool {
     handle.levels().machine >= version && handle.leader() == handle.id()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    struct Third;
+
+    impl Service for Third {
+        type Command = ();
+        type Output = ();
+        const VERSION: u32 = 3;
+        const MIGRATIONS: &[(u32, fn(&mut Self))] = &[(2, |_| {})];
+        fn apply(&mut self, (): ()) {}
+    }
+
+    /// Commands are proposed up to the version in force.
+    #[test]
+    fn a_version_is_in_force_only_after_its_migration() {
+        let versions = Versions::of::<Third>();
+        versions.set_level(3);
+        assert_eq!(versions.in_force(3), 1, "V9");
+
+        versions.note_migration(2);
+        assert_eq!(versions.in_force(3), 3);
+    }
+}

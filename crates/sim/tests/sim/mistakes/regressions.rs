@@ -494,17 +494,74 @@ fn a_fellow_founder_that_falls_silent_in_its_first_moment_is_no_survivor() {
     }
 }
 
-/// A survivor knows an earlier directory of the founder, but its first answers after a restart do not show that.
+/// The founder was removed before it ever ran. Its peers have restarted, and their answers do not show that yet.
 #[test]
 fn a_late_founder_waits_for_the_replay_of_its_peers() {
-    Tally::of(2488, "OARLOCK_SEED=2488", World::run).conclude(&[]);
+    const LATE: usize = 2;
+    let case = |world: &mut World| {
+        world.config = Config::new();
+        world.install_program(Kind::Server, false);
+        let plan = world.add_plan(vec![0, 1, LATE], "token", Levels::ZERO, Origin::Bootstrapped);
+        for at in 0..MACHINES {
+            world.switch_off(at);
+        }
+        for at in 0..LATE {
+            world.set_up(at, plan);
+            world.restart(at);
+        }
+        world.wait(STEP_ROUNDS, |world| world.leader_of(0).is_some());
+
+        let id = world.plans[plan].id_at(LATE);
+        let is_removed = |node: &process::Node| node.core.cluster().is_removed(id);
+        world.change(0, &Change::Remove(id), |world| {
+            (0..LATE).all(|at| world.node(at).is_some_and(is_removed))
+        });
+        world.settle();
+
+        // The peers apply only the entries that add the founders, and then answer queries.
+        for at in 0..LATE {
+            world.restart(at);
+            world.start(at);
+            world.act(at, process::tick);
+            world.act(at, |node, cx| process::apply(node, 3, cx));
+        }
+        world.set_up(LATE, plan);
+        world.restart(LATE);
+        for _ in 0..10 {
+            world.advance_time();
+            for at in 0..=LATE {
+                world.start(at);
+                world.poll_answers(at);
+            }
+        }
+        assert!(world.node(LATE).is_none(), "it has bootstrapped (M13)");
+
+        world.wait(STEP_ROUNDS, |world| world.machines[LATE].refusal.is_some());
+        assert!(world.machines[LATE].refusal.as_ref().is_some_and(|refusal| refusal.is_removal));
+    };
+    Tally::of(0, "a removed founder", case).conclude(&[]);
 }
 
 #[test]
 fn restored_members_that_wait_form_no_majority_with_a_survivor() {
-    for seed in [5029, 8273] {
-        Tally::of(seed, &format!("OARLOCK_SEED={seed}"), World::run).conclude(&[]);
-    }
+    let case = |world: &mut World| {
+        world.config = Config::new();
+        world.install_program(Kind::Server, false);
+        world.prepare(Past::Restored, 3);
+
+        // The same backup and token give them the survivor's cluster id.
+        let plan = world.add_plan(vec![0, 1, 2], "token", Levels::new(1, 0), Origin::Restored);
+        for at in [1, 2] {
+            world.set_up(at, plan);
+            world.restart(at);
+        }
+        world.order_rescue(0, orders::asking());
+
+        world.wait(STEP_ROUNDS, |world| world.machines[0].refusal.is_some());
+        let remedy = world.machines[0].refusal.as_ref().map(|refusal| refusal.remedy);
+        assert_eq!(remedy, Some(Remedy::StopOthers), "(M21)");
+    };
+    Tally::of(0, "a second restore", case).conclude(&[]);
 }
 
 /// The copy is from just after a rescue, so its log has removed the members whose machines have joined again since.

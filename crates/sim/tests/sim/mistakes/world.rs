@@ -257,11 +257,15 @@ impl World {
         is_done(self)
     }
 
-    pub(super) fn run_round(&mut self) {
+    pub(super) fn advance_time(&mut self) {
         self.round += 1;
         for machine in &self.machines {
             machine.sockets.now.set(TICK * self.round as u32);
         }
+    }
+
+    pub(super) fn run_round(&mut self) {
+        self.advance_time();
         for at in 0..MACHINES {
             self.copy_if_due(at);
             self.start(at);
