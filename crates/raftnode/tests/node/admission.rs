@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use oarlock_raftnode::bootstrap::{Admission, Answer, Boot, BootError, Unwelcome, boot};
 use oarlock_raftnode::error::{Busy, ChangeMembersError};
+use oarlock_raftnode::membership::record::ConfChangeTransition;
 use oarlock_raftnode::membership::{Change, ChangeEntry, Cluster, Member};
 use oarlock_raftnode::raft::eraftpb::{Entry, EntryType, HardState};
 use oarlock_raftnode::storage::{LogBatch, LogStore, MemSnapshots, MemStore, convert};
@@ -118,6 +119,8 @@ fn nobody_is_added_or_moved_to_where_they_cannot_be_dialled() {
         is_refused(node.change_members(voter()).wait());
         is_refused(node.change_members(Change::AddLearner(member.clone())).wait());
         is_refused(node.change_members_jointly(vec![voter()]).wait());
+        let enter = ChangeEntry::joint(vec![voter()], ConfChangeTransition::Explicit);
+        is_refused(node.request_change(enter).wait());
         is_refused(node.update_member(id, urls.clone()).wait());
     }
     node.propose("it goes on").wait().expect("a majority of one");

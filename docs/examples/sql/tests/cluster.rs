@@ -65,11 +65,6 @@ fn compact(cluster: &LocalCluster) -> Result {
     (0..3).try_for_each(|member| cluster.client([member]).call(&Call::Compact).map(drop))
 }
 
-/// The snapshots that have a copy of the database.
-fn copies(cluster: &LocalCluster) -> Result<u64> {
-    Ok(cluster.count("snapshots_taken")?.saturating_sub(cluster.count("bare_heads")?))
-}
-
 #[test]
 fn writes_count_once_while_leaders_are_killed() -> Result {
     let flags = ["--compact-every", "20"];
@@ -112,13 +107,16 @@ fn a_new_member_gets_rows_and_sessions_by_one_copy_and_keeps_them() -> Result {
     let call = Call::Execute { client, sequence: 1, statements: vec![ADD_ONE.into()] };
     cluster.client([0]).call(&call)?;
 
-    // A founder that has started late may need a copy. The reads wait until all have caught up.
+    // One founder may get a copy at its start. The reads wait until all have caught up.
     for member in 0..3 {
         assert_eq!(counter(&cluster, member)?, 1);
     }
-    let before = copies(&cluster)?;
+    let installed = cluster.count("snapshots_installed")?;
+    assert!(installed <= 1, "{installed} copies at the start");
+
     compact(&cluster)?;
-    assert!(copies(&cluster)? <= before, "a compaction has copied the database");
+    let copies = cluster.count("snapshots_taken")? - cluster.count("bare_heads")?;
+    assert_eq!(copies, installed, "no other copy so far");
 
     cluster.join(3)?;
     assert_eq!(cluster.client([3]).status()?["stats"]["snapshots_installed"], 1);
