@@ -1,14 +1,22 @@
 //! Members of which one cannot dial the other.
 
+use crate::secret::await_secret;
 use crate::util::{SOON, has_applied, joiner, put_eventually};
-use oarlock_tests::{Cluster, eventually, free_port, scenario};
+use oarlock_tests::{Cluster, Outcome, Scratch, eventually, free_port, scenario};
+
+/// Three members that have the cluster's secret. Without it, one that cannot be dialled looks like an outsider (M27).
+fn with_secret(scratch: &Scratch, flags: &[&str]) -> Outcome<Cluster> {
+    let cluster = Cluster::start_with(scratch, 3, flags)?;
+    cluster.members.iter().try_for_each(await_secret)?;
+    Ok(cluster)
+}
 
 /// One member is dead, and another came back on a port that its peers do not know: it can dial, and cannot be dialled.
 /// The two running members are a majority, so they take writes, and the update of the peer URL.
 #[test]
 fn a_majority_in_which_one_member_cannot_be_dialled_goes_on() {
     scenario("one-way", |scratch| {
-        let mut cluster = Cluster::start(scratch, 3)?;
+        let mut cluster = with_secret(scratch, &[])?;
         cluster.client(0)?.put("before", "1")?;
         let moved = cluster.client(1)?.status()?.id;
 
@@ -39,7 +47,7 @@ fn a_majority_in_which_one_member_cannot_be_dialled_goes_on() {
 fn a_member_that_cannot_be_dialled_gets_its_snapshot() {
     const FLAGS: &[&str] = &["--snapshot-count", "100", "--snapshot-catchup-entries", "50"];
     scenario("one-way-snapshot", |scratch| {
-        let mut cluster = Cluster::start_with(scratch, 3, FLAGS)?;
+        let mut cluster = with_secret(scratch, FLAGS)?;
         cluster.members[1].kill();
         let client = cluster.client(0)?;
         for number in 0..400 {
@@ -66,7 +74,7 @@ fn a_member_that_cannot_be_dialled_gets_its_snapshot() {
 fn a_member_that_cannot_be_dialled_finds_a_leader_that_was_added_meanwhile() {
     const FLAGS: &[&str] = &["--strict-reconfig-check=false"];
     scenario("one-way-added", |scratch| {
-        let mut cluster = Cluster::start_with(scratch, 3, FLAGS)?;
+        let mut cluster = with_secret(scratch, FLAGS)?;
         cluster.members[1].kill();
         let client = cluster.client(0)?;
         put_eventually(&client, "before", "1", SOON)?;

@@ -12,7 +12,7 @@ use std::process::Command;
 
 const CAP: &str = "--max-levels=7.4";
 
-fn await_secret(member: &Member) -> Outcome {
+pub(crate) fn await_secret(member: &Member) -> Outcome {
     eventually("library level 8", SOON, || {
         (member.metric("oarlock_library_level").ok()? >= 8.0).then_some(())
     })
