@@ -61,6 +61,19 @@ fn a_follower_whose_state_machine_is_stalled_is_no_successor() {
 }
 
 #[test]
+fn a_follower_whose_state_differs_is_no_successor_until_it_is_equal_again() {
+    let mut sim = elected(3);
+    sim.core(2).set_state_differs(true);
+    pass_ticks(&mut sim, 1, &[]);
+    assert!(!sim.core(1).hand_over_to(|id| id == 2), "V13");
+    assert_eq!(sim.core(1).successor(), Some(3), "V13");
+
+    sim.core(2).set_state_differs(false);
+    pass_ticks(&mut sim, 1, &[]);
+    assert_eq!(sim.core(1).successor(), Some(2));
+}
+
+#[test]
 fn a_successor_that_does_not_take_over_is_followed_by_the_next() {
     let mut sim = stalled(&[2, 3]);
     sim.core(1).handle_apply_stall(false);

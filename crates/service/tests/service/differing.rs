@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use oarlock_service::{Error, Node, Service};
+use oarlock_service::{Call, Error, Node, Service};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::replays::{Account, setup};
@@ -29,9 +29,12 @@ fn mixed(sites: &Sites) -> ([Healthy; 2], Odd) {
     (healthy, odd)
 }
 
-fn until_found<S: Service>(node: &Node<S>) {
+/// Waits for the finding of a majority. If a busy member skips a comparison, that of the leader comes first, which ends
+/// with its term.
+fn until_found(sites: &Sites, site: usize, node: &Odd) {
     wait_for("V13: the finding", || {
-        matches!(node.read_stale(|_| ()), Err(Error::Differs)).then_some(())
+        let is_stored = sites.dir(site).join("differs").exists();
+        (is_stored && matches!(node.read_stale(|_| ()), Err(Error::Differs))).then_some(())
     });
 }
 
@@ -40,7 +43,7 @@ fn a_named_member_answers_nothing_and_hands_over_but_votes_and_saves_its_state()
     let sites = Sites::new(3);
     let ([a, b], odd) = mixed(&sites);
     let waiting = odd.wait_for(|_| None::<()>);
-    until_found(&odd);
+    until_found(&sites, 2, &odd);
 
     fails(waiting.wait(), "The majority may be the wrong side: first back up");
     for refusal in [odd.read(|_| ()).wait(), odd.propose(1).wait(), odd.ready().wait()] {
@@ -73,7 +76,7 @@ fn a_named_member_answers_nothing_and_hands_over_but_votes_and_saves_its_state()
 fn a_replay_that_reaches_the_majoritys_state_starts_and_ends_the_finding() {
     let sites = Sites::new(3);
     let (healthy, odd) = mixed(&sites);
-    until_found(&odd);
+    until_found(&sites, 2, &odd);
     drop((healthy, odd));
 
     let nodes = sites.found::<Account<false>>(3);
@@ -88,7 +91,7 @@ fn a_replay_that_reaches_the_majoritys_state_starts_and_ends_the_finding() {
 fn the_guide_leads_out_if_no_other_member_can_lead() {
     let sites = Sites::new(3);
     let (healthy, odd) = mixed(&sites);
-    until_found(&odd);
+    until_found(&sites, 2, &odd);
     let backup = sites.root.path().join("backup");
     odd.backup(&backup).wait().expect("a backup");
     drop((healthy, odd));
@@ -217,7 +220,8 @@ fn two_named_members_of_five_stop_answering_and_leave_the_lead_to_a_third() {
     let odd = [3, 4].map(|site| setup::<Account<true>>(&sites, site).found(&sites.urls));
     let (healthy, odd) = (healthy.map(started), odd.map(started));
     healthy[0].propose(-50).wait().expect("it is applied");
-    odd.iter().for_each(until_found);
+    until_found(&sites, 3, &odd[0]);
+    until_found(&sites, 4, &odd[1]);
 
     // The healthy members that are left are no majority, and need the votes of the others.
     let [a, rest @ ..] = healthy;
@@ -229,4 +233,42 @@ fn two_named_members_of_five_stop_answering_and_leave_the_lead_to_a_third() {
         a.propose(1).wait().and_then(|()| a.read(|account| account.0).wait()).ok(),
         Some(-49)
     );
+}
+
+/// Without a majority that agrees, no comparison names anybody. After a restart, only the members themselves know.
+#[test]
+fn a_named_leader_never_hands_over_to_another_named_member() {
+    fn found<S: Service>(sites: &Sites, site: usize) -> Call<Node<S>> {
+        setup(sites, site).config(|config| config.election_ticks(50)).found(&sites.urls)
+    }
+
+    let sites = Sites::new(5);
+    let start_odd = || [3, 4].map(|site| found::<Account<true>>(&sites, site));
+    let healthy = [0, 1, 2].map(|site| found::<Account<false>>(&sites, site));
+    let odd = start_odd().map(started);
+    let mut healthy = healthy.map(started);
+    healthy[0].propose(-50).wait().expect("it is applied");
+    until_found(&sites, 3, &odd[0]);
+    until_found(&sites, 4, &odd[1]);
+
+    // Of equally fit members, the one with the lowest id takes over.
+    healthy.sort_by_key(|node| node.handle().id());
+    let [rest @ .., a] = healthy;
+    drop((rest, odd));
+    let odd = start_odd().map(started);
+    let named = odd[0].handle().id().max(odd[1].handle().id());
+
+    let a = a.handle();
+    let term_of_a = || {
+        wait_for("V13: the lead of the healthy member", || {
+            let vitals = a.vitals();
+            (vitals.leader == a.id()).then_some(vitals.term)
+        })
+    };
+    let comes_straight_back = |_| {
+        let before = term_of_a();
+        a.transfer_leader(named).wait().is_ok() && term_of_a() == before + 2
+    };
+    // A slow disk may cause an election in between, and a single round may succeed by chance.
+    wait_for("V13: handovers without a detour", || (0..12).all(comes_straight_back).then_some(()));
 }

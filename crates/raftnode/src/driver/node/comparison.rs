@@ -100,11 +100,12 @@ impl Node {
             self.comparisons.next_handover = now;
         }
 
+        let differs = service.state().is_some_and(|state| state.differs());
+        self.core.set_state_differs(differs);
+
         let leads = vitals.role == Role::Leader && !self.core.is_transferring();
-        if leads
-            && now >= self.comparisons.next_handover
-            && service.state().is_some_and(|state| state.differs())
-        {
+        if leads && differs && now >= self.comparisons.next_handover {
+            // A member that is named says that it cannot lead only once it has tested its hash.
             let found = self.shared.read(|published| published.comparison.difference.clone());
             let named = found.unwrap_or_default().members;
             if self.core.hand_over_to(|id| !named.contains(&id)) {
