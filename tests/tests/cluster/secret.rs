@@ -18,10 +18,11 @@ pub(crate) fn await_secret(member: &Member) -> Outcome {
     })
 }
 
-/// Makes a member listen elsewhere than at its peer URL, so that it can dial, but not be dialled.
-fn hide(member: &mut Member) -> Outcome {
-    member.flags.extra.push(format!("--listen-peer-urls=http://127.0.0.1:{}", free_port()?));
-    Ok(())
+/// Makes a member listen elsewhere than at its peer URL, so that it can dial, but not be dialled. Returns that place.
+fn hide(member: &mut Member) -> Outcome<String> {
+    let url = format!("http://127.0.0.1:{}", free_port()?);
+    member.flags.extra.push(format!("--listen-peer-urls={url}"));
+    Ok(url)
 }
 
 #[test]
@@ -48,6 +49,35 @@ fn a_process_that_cannot_be_dialled_gets_nothing_and_leaves_the_place_to_the_rea
         real.spawn()?;
         has_applied(&real.client()?, "k", "private")
     });
+}
+
+/// The member is a learner beside a voter that commits alone, or a voter without which there is no majority.
+#[test]
+fn a_member_without_the_secret_gets_in_once_the_others_know_its_address() {
+    for is_learner in [true, false] {
+        scenario("moved without the secret", |scratch| {
+            let mut cluster = Cluster::start(scratch, 1)?;
+            await_secret(&cluster.members[0])?;
+            let client = cluster.client(0)?;
+            client.put("k", "v")?;
+
+            let mut moved = joiner(scratch, &cluster, "moved")?;
+            let old = moved.flags.peer_url();
+            let id = accepted("the addition", || client.member_add(&old, is_learner))?;
+            let new = hide(&mut moved)?;
+            moved.spawn()?;
+            let first = &mut cluster.members[0];
+            first.process()?.wait_for_log("lacks the cluster's secret", SOON)?;
+
+            if !is_learner {
+                first.kill();
+                first.flags.extra.push(format!("--moved-members={id:x}={new}"));
+                first.start()?;
+            }
+            eventually("the update", SOON, || client.member_update(id, &new).ok())?;
+            has_applied(&moved.client()?, "k", "v")
+        });
+    }
 }
 
 #[test]
