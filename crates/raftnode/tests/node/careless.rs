@@ -192,7 +192,7 @@ impl Site {
     fn builder(&mut self, how: &Boot) -> (NodeBuilder, Identity) {
         let recovered = boot(&mut self.log, &self.store, how).expect("it boots");
         let identity = recovered.identity();
-        let mut config = config().snapshot_catchup_entries(0).restore_log_bytes(0);
+        let mut config = config().restore_log_bytes(0);
         if self.database.disk.lock().is_paused {
             config = config.stop_timeout(Duration::from_millis(500));
         }
@@ -349,6 +349,7 @@ fn the_end_of_the_first_restore_leaves_the_record_of_a_later_one() {
     let network = MemNetwork::new(1);
     let (leader, join) = leader_with_learner(&network);
     let mut site = Site::default();
+    site.database.is_undeclared = true; // otherwise its own snapshot would have no content to restore
     let mut how = &join;
     // With entries to apply, the member would let the leader's snapshot wait (O17).
     wait_for("a log that ends with its snapshot", || {
@@ -362,7 +363,8 @@ fn the_end_of_the_first_restore_leaves_the_record_of_a_later_one() {
     for _ in 0..10 {
         leader.propose("row").wait().expect("applied");
     }
-    let later = leader.snapshot_now(WAIT_TIMEOUT).wait().expect("taken");
+    let compacted = leader.vitals().commit;
+    leader.compact_log(compacted, WAIT_TIMEOUT).wait().expect("compacted");
 
     // The loop is still at the snapshot of its start when the leader's arrives.
     let (builder, identity) = site.builder(&Boot::Restart);
@@ -374,7 +376,7 @@ fn the_end_of_the_first_restore_leaves_the_record_of_a_later_one() {
     let (node, mut queue) = builder.start_handoff::<(), _>(0, connect).expect("it starts");
     let mut first = queue.recv().expect("the first steps");
     let marked = || Some(site.log.state().ok()?.snapshot?.index);
-    wait_for("the leader's snapshot", || marked().filter(|index| *index == later));
+    let later = wait_for("the leader's snapshot", || marked().filter(|index| *index >= compacted));
     while let Some(step) = first.step() {
         if let Step::Snapshot { content, .. } = step {
             io::read_to_string(content).expect("whole");
