@@ -45,6 +45,14 @@ impl fmt::Display for Harm {
 }
 
 impl Harm {
+    /// Takes the machines from a `later` sight of the same harm. A member may answer before any other of its cluster.
+    pub(super) fn complete_from(&mut self, later: &Self) {
+        let is_same = (self.kind, self.step) == (later.kind, later.step);
+        if is_same && later.machines.starts_with(&self.machines) {
+            self.machines.clone_from(&later.machines);
+        }
+    }
+
     /// Whether one of `others` is of the same kind, and on one of the same machines.
     pub(super) fn is_among(&self, others: &[Self]) -> bool {
         let overlaps = |other: &Self| other.machines.iter().any(|at| self.machines.contains(at));
@@ -191,6 +199,22 @@ mod tests {
         let elsewhere = [Harm { machines: vec![2], ..ours.clone() }];
         ours.excuse(&elsewhere, &manual(phrase)).expect_err("etcd did something else");
         ours.excuse(&same, &manual(&format!("\n## Limits\n{phrase}"))).expect_err("not listed");
+    }
+
+    #[test]
+    fn a_harm_is_on_the_whole_cluster_whichever_member_answers_first() {
+        let on = |machines: &[usize]| Harm {
+            machines: machines.into(),
+            ..harm(Event::EmptyStart, &[], &[0])
+        };
+        let (mut first, in_etcd) = (on(&[1]), [on(&[0, 2])]);
+
+        first.complete_from(&on(&[0, 2]));
+        first.complete_from(&Harm { step: first.step + 1, ..on(&[1, 0, 2]) });
+        assert!(!first.is_among(&in_etcd), "those were other harms");
+
+        first.complete_from(&on(&[1, 0, 2]));
+        assert!(first.is_among(&in_etcd));
     }
 
     #[test]

@@ -67,6 +67,9 @@ impl Run<'_> {
 
     fn record(&mut self, harm: Harm) -> Outcome {
         self.note(format_args!("{harm}: {:?}", harm.cause))?;
+        for earlier in &mut self.harms {
+            earlier.complete_from(&harm);
+        }
         self.harms.push(harm);
         Ok(())
     }
