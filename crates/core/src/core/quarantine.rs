@@ -60,6 +60,11 @@ impl Core {
         }
 
         self.note_summary(peer, hello);
+        if let Some(summary) = &hello.summary
+            && !self.is_disputed(peer)
+        {
+            self.note_commit_of_peer(summary.commit);
+        }
         if self.is_disputed(peer) && self.has_majority_without(peer) {
             return; // a leader of the other side has not stepped down yet
         }

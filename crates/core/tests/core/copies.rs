@@ -1,4 +1,4 @@
-//! Members that go back to older copies of their disks (M20, O22).
+//! Members that go back to older copies of their disks (M1, M20, O22).
 
 use oarlock_core::bootstrap::{Boot, DirectoryVerdict, stored_verdict};
 use oarlock_logstore::{LogStore, MemSnapshots};
@@ -9,6 +9,7 @@ use oarlock_wire::{Hello, Window};
 use raft::eraftpb::{Message, MessageType};
 
 use crate::forward_checks::command_of;
+use crate::members::ELECTION_TICKS;
 use crate::support::member;
 use crate::support::sim::{Sim, elected};
 
@@ -143,6 +144,67 @@ fn only_the_minority_ends_wherever_the_logs_have_parted() {
             assert_eq!(sim.lines(1).concat(), "a123", "{case}");
         }
     }
+}
+
+/// Three members without a leader. The third has "axxx". The others were reverted to "a", and those among `informed`
+/// have got its hello.
+fn reverted_beside_survivor(informed: &[u64]) -> Sim {
+    let (mut sim, copies) = copied(3);
+    revert(&mut sim, &copies);
+    write(&mut sim, 1, "xxx");
+    for member in sim.cluster.members.values_mut() {
+        member.crash(0);
+    }
+
+    for (id, disk) in (1..).zip(&copies[..2]) {
+        start(&mut sim, id, copy(disk));
+    }
+    sim.boot(3, &Boot::Restart);
+    sim.work(3);
+    for id in informed {
+        greet(&mut sim, 3, *id, 0);
+    }
+    sim
+}
+
+/// Lets time pass only for the two reverted members.
+fn tick_copies(sim: &mut Sim, ticks: usize) {
+    for _ in 0..ticks {
+        sim.tick(1);
+        sim.tick(2);
+        sim.settle();
+    }
+}
+
+#[test]
+fn a_survivor_wins_the_election_although_a_reverted_majority_campaigns_first() {
+    for informed in [&[1, 2][..], &[1], &[2]] {
+        let mut sim = reverted_beside_survivor(informed);
+        tick_copies(&mut sim, 2 * ELECTION_TICKS);
+        assert_eq!(sim.leader(), None, "M1: {informed:?} know of the committed entries");
+
+        sim.core(3).handle_campaign();
+        sim.settle();
+        assert_eq!(sim.leader(), Some(3), "M1: the votes for the survivor do not wait");
+        write(&mut sim, 3, "y");
+        for id in 1..=3 {
+            assert_eq!(sim.lines(id).concat(), "axxxy", "M1: {informed:?}");
+        }
+        assert_eq!(diverged(&mut sim), [0; 0], "M1: {informed:?}");
+    }
+}
+
+#[test]
+fn a_survivor_that_never_campaigns_only_delays_the_election() {
+    let mut sim = reverted_beside_survivor(&[1, 2]);
+    sim.cut.push(3);
+    for _ in 0..8 {
+        greet(&mut sim, 3, 1, 0);
+        greet(&mut sim, 3, 2, 0);
+        tick_copies(&mut sim, ELECTION_TICKS);
+    }
+    assert!(sim.leader().is_some(), "M1: the wait has no end");
+    assert_eq!(diverged(&mut sim), [0; 0], "M20: the survivor has met nobody since");
 }
 
 #[test]
