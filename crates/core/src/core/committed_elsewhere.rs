@@ -1,20 +1,26 @@
 //! Gives a member with committed entries the time to win an election among members that lack them (M1).
 //!
-//! A candidate whose log ends before a committed entry can win only if a majority has gone back to older copies of its
-//! directories, and then its election loses acknowledged writes. So a member without a leader that hears of such an
-//! entry supports no such candidate, itself included. That delays no election that a healthy cluster could complete.
+//! A candidate that lacks a committed entry can replace its leader only if a majority has gone back to older copies of
+//! its directories, and then its election loses acknowledged writes. So a member that hears of a committed entry that
+//! it lacks neither votes for such a candidate, nor accepts votes itself. It still asks for votes, because the commit
+//! index in its request may tell a learner of its promotion.
 
+use oarlock_wire::LogSummary;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
 
-/// The election timeouts for which a member waits. The peer campaigns within two, unless it has stopped or is no voter.
-const WAIT_TIMEOUTS: usize = 3;
+/// The election timeouts for which a member waits. The peer usually campaigns within two, but it may have stopped, or
+/// be no voter. An early first election uses up nearly one.
+const WAIT_TIMEOUTS: usize = 5;
 
+/// The last committed entry that a peer's hello has shown while this member had no leader.
 #[derive(Debug, Default)]
 pub(super) struct CommittedElsewhere {
-    /// The highest commit index in a peer's hello. Only a higher one renews the wait, so reconnections do not.
+    /// Only a higher index renews the wait, so reconnections do not.
     index: u64,
+    /// 0 if the term is unknown.
+    term: u64,
     ticks_left: usize,
 }
 
@@ -22,30 +28,42 @@ impl CommittedElsewhere {
     pub(super) const fn tick(&mut self) {
         self.ticks_left = self.ticks_left.saturating_sub(1);
     }
+
+    /// Whether the wait lasts, and a log that ends with this entry lacks the committed one.
+    const fn rules_out(&self, last_index: u64, last_term: u64) -> bool {
+        self.ticks_left > 0 && (last_index < self.index || last_term < self.term)
+    }
 }
 
 impl Core {
-    /// Records the commit index of a peer whose log does not conflict with this one.
-    pub(super) fn note_commit_of_peer(&mut self, index: u64) {
-        if index > self.committed_elsewhere.index {
-            let ticks_left = WAIT_TIMEOUTS * self.raw.raft.election_timeout();
-            self.committed_elsewhere = CommittedElsewhere { index, ticks_left };
+    /// Records how far a peer has committed, whose log does not conflict with this one.
+    pub(super) fn note_commit_of_peer(&mut self, summary: &LogSummary) {
+        let raft = &self.raw.raft;
+        if raft.leader_id == 0 && summary.commit > self.committed_elsewhere.index {
+            self.committed_elsewhere = CommittedElsewhere {
+                index: summary.commit,
+                term: summary.commit_term().unwrap_or(0),
+                ticks_left: WAIT_TIMEOUTS * raft.election_timeout(),
+            };
         }
     }
 
-    /// Whether this member waits for a candidate with committed entries that its own log lacks.
-    pub(super) fn awaits_longer_log(&self) -> bool {
-        let CommittedElsewhere { index, ticks_left } = self.committed_elsewhere;
-        let raft = &self.raw.raft;
-        ticks_left > 0 && raft.leader_id == 0 && raft.raft_log.last_index() < index
-    }
+    /// Whether `message` could help to elect a member that lacks a committed entry.
+    pub(super) fn favours_outdated_candidate(&self, message: &Message) -> bool {
+        let committed = &self.committed_elsewhere;
+        let could_elect = match message.get_msg_type() {
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
+                committed.rules_out(message.index, message.log_term)
+            }
+            MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
+                !message.reject
+            }
+            _ => false,
+        };
 
-    /// Whether `message` asks for a vote, and its sender lacks the entries that this member waits for.
-    pub(super) fn is_from_short_candidate(&self, message: &Message) -> bool {
-        matches!(
-            message.get_msg_type(),
-            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-        ) && self.awaits_longer_log()
-            && message.index < self.committed_elsewhere.index
+        // If this log has the entry, raft-rs rejects such a candidate, and this member may win.
+        let log = &self.raw.raft.raft_log;
+        let last_index = log.last_index();
+        could_elect && log.term(last_index).is_ok_and(|term| committed.rules_out(last_index, term))
     }
 }

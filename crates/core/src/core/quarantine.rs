@@ -63,7 +63,7 @@ impl Core {
         if let Some(summary) = &hello.summary
             && !self.is_disputed(peer)
         {
-            self.note_commit_of_peer(summary.commit);
+            self.note_commit_of_peer(summary);
         }
         if self.is_disputed(peer) && self.has_majority_without(peer) {
             return; // a leader of the other side has not stepped down yet

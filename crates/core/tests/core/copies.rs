@@ -13,11 +13,17 @@ use crate::members::ELECTION_TICKS;
 use crate::support::member;
 use crate::support::sim::{Sim, elected};
 
-/// Members that share a settled history, and copies of their disks.
-fn copied(count: u64) -> (Sim, Vec<MemDisk>) {
+/// Members that share a settled history, and have "a".
+fn with_history(count: u64) -> Sim {
     let mut sim = elected(count);
     assert!(sim.core(1).handle_level_upgrade(Levels::new(5, 0)));
     write(&mut sim, 1, "a");
+    sim
+}
+
+/// Such members, and copies of their disks.
+fn copied(count: u64) -> (Sim, Vec<MemDisk>) {
+    let sim = with_history(count);
     let copies = sim.cluster.members.values().map(|member| copy(&member.host)).collect();
     (sim, copies)
 }
@@ -146,24 +152,34 @@ fn only_the_minority_ends_wherever_the_logs_have_parted() {
     }
 }
 
-/// Three members without a leader. The third has "axxx". The others were reverted to "a", and those among `informed`
-/// have got its hello.
-fn reverted_beside_survivor(informed: &[u64]) -> Sim {
-    let (mut sim, copies) = copied(3);
-    revert(&mut sim, &copies);
-    write(&mut sim, 1, "xxx");
+/// Three members without a leader. The third has "axxx". The others were reverted to "a", and have not got its hello.
+/// The copy of the first also has a `tail` that was never committed.
+fn reverted_beside_survivor(tail: &str) -> Sim {
+    let mut sim = with_history(3);
+    sim.cut.push(1);
+    for letter in tail.chars() {
+        sim.propose(1, &letter.to_string());
+    }
+    sim.settle();
+    let copies = [1, 2, 3].map(|id| copy(&sim.member(id).host));
+
     for member in sim.cluster.members.values_mut() {
         member.crash(0);
     }
+    for (id, disk) in (2..).zip(&copies[1..]) {
+        start(&mut sim, id, copy(disk));
+    }
+    sim.elect(2);
+    write(&mut sim, 2, "xxx");
 
+    sim.cut.clear();
+    sim.member(2).crash(0);
+    sim.member(3).crash(0);
     for (id, disk) in (1..).zip(&copies[..2]) {
         start(&mut sim, id, copy(disk));
     }
     sim.boot(3, &Boot::Restart);
     sim.work(3);
-    for id in informed {
-        greet(&mut sim, 3, *id, 0);
-    }
     sim
 }
 
@@ -178,25 +194,32 @@ fn tick_copies(sim: &mut Sim, ticks: usize) {
 
 #[test]
 fn a_survivor_wins_the_election_although_a_reverted_majority_campaigns_first() {
-    for informed in [&[1, 2][..], &[1], &[2]] {
-        let mut sim = reverted_beside_survivor(informed);
-        tick_copies(&mut sim, 2 * ELECTION_TICKS);
-        assert_eq!(sim.leader(), None, "M1: {informed:?} know of the committed entries");
+    for tail in ["", "uncommitted"] {
+        for informed in [&[1, 2][..], &[1], &[2]] {
+            let case = format!("M1: tail {tail:?}, {informed:?} know of the committed entries");
+            let mut sim = reverted_beside_survivor(tail);
+            sim.core(1).handle_campaign(); // under way when the hello arrives
+            for id in informed {
+                greet(&mut sim, 3, *id, 0);
+            }
+            tick_copies(&mut sim, 3 * ELECTION_TICKS);
+            assert_eq!(sim.leader(), None, "{case}");
 
-        sim.core(3).handle_campaign();
-        sim.settle();
-        assert_eq!(sim.leader(), Some(3), "M1: the votes for the survivor do not wait");
-        write(&mut sim, 3, "y");
-        for id in 1..=3 {
-            assert_eq!(sim.lines(id).concat(), "axxxy", "M1: {informed:?}");
+            sim.core(3).handle_campaign();
+            sim.settle();
+            assert_eq!(sim.leader(), Some(3), "{case}: the survivor gets their votes at once");
+            write(&mut sim, 3, "y");
+            for id in 1..=3 {
+                assert_eq!(sim.lines(id).concat(), "axxxy", "{case}");
+            }
+            assert_eq!(diverged(&mut sim), [0; 0], "{case}");
         }
-        assert_eq!(diverged(&mut sim), [0; 0], "M1: {informed:?}");
     }
 }
 
 #[test]
 fn a_survivor_that_never_campaigns_only_delays_the_election() {
-    let mut sim = reverted_beside_survivor(&[1, 2]);
+    let mut sim = reverted_beside_survivor("");
     sim.cut.push(3);
     for _ in 0..8 {
         greet(&mut sim, 3, 1, 0);

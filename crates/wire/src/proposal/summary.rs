@@ -105,6 +105,12 @@ impl LogSummary {
         self.starts.last().map(|start| start.term)
     }
 
+    /// The term of the last committed entry, if the summary has seen that term begin.
+    #[must_use]
+    pub fn commit_term(&self) -> Option<u64> {
+        self.committed().last().map(|start| start.term)
+    }
+
     /// The index and the term of the last entry of each term that has ended, in ascending order.
     pub fn term_ends(&self) -> impl Iterator<Item = (u64, u64)> {
         let terms =
