@@ -1,9 +1,11 @@
-//! Whether a member may campaign while it has committed entries that are not applied.
+//! Whether a member may campaign while it has applied only a part of the conf changes.
 
 use oarlock_core::Role;
 use oarlock_membership::{Change, ChangeEntry};
+use oarlock_sim::harness::{MemDisk, Member};
 use raft::eraftpb::{Message, MessageType};
 
+use crate::members::ELECTION_TICKS;
 use crate::support::member;
 use crate::support::sim::{Packet, Sim};
 
@@ -74,5 +76,41 @@ fn nobody_campaigns_over_a_conf_change_that_has_just_arrived() {
         let _ = sim.core(2).handle_message(1, message);
         let campaigns = sim.node(2).core.vitals().role != Role::Follower;
         assert_eq!(campaigns, !with_change, "with a change: {with_change}");
+    }
+}
+
+/// Each append has one entry, and the first entry adds the late founder. It is cut off after any number of round trips.
+#[test]
+fn a_late_founder_does_not_elect_itself_on_a_part_of_the_bootstrap() {
+    for (round_trips, restarts) in (0..16).flat_map(|count| [(count, false), (count, true)]) {
+        let mut sim = Sim::new_with(3, 1, |config| config.max_size_per_msg(1).max_inflight_msgs(1));
+        *sim.member(1) = Member::new(MemDisk::default());
+        sim.elect(2);
+        sim.propose(2, "a");
+        sim.settle();
+
+        sim.join(1, 2);
+        for _ in 0..round_trips {
+            sim.tick(2);
+            for _ in 0..2 {
+                sim.deliver_and_write();
+                sim.work(1);
+            }
+        }
+        sim.cut.push(1);
+        if restarts {
+            sim.crash(1, 0);
+        }
+        for _ in 0..3 * ELECTION_TICKS {
+            sim.tick(1);
+            sim.settle();
+        }
+        assert_eq!(sim.leader(), Some(2), "O44: after {round_trips} round trips");
+
+        sim.cut.clear();
+        for _ in 0..4 {
+            sim.run_heartbeats();
+        }
+        assert_eq!(sim.lines(1), ["a"], "after {round_trips} round trips");
     }
 }
