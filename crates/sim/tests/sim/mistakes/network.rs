@@ -134,8 +134,8 @@ impl World {
         let mut hello = sender.process.admission.introduce(&sender.core, &sender.gate, receiver.id);
         hello.is_anonymous = has_dialled;
 
-        // A joiner's log is empty, but the digest that it was given shows the level of the secret.
-        let has_digest = matches!(receiver.core.secret(), SecretState::Joining { .. });
+        // A joiner's log may be empty, but its digest, or the secret in a snapshot, shows the level of the secret.
+        let has_digest = receiver.core.secret().digest().is_some();
         let shown = Levels::new(if has_digest { levels::SECRET } else { 0 }, 0);
         let is_outdated =
             !sender.gate.own().covers(receiver.core.level_upgrades().in_log().higher(shown));
