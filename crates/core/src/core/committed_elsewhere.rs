@@ -61,7 +61,7 @@ impl Core {
             _ => false,
         };
 
-        // If this log has the entry, raft-rs rejects such a candidate, and this member may win.
+        // A member that has the entry votes by Raft's usual rule, and may win.
         let log = &self.raw.raft.raft_log;
         let last_index = log.last_index();
         could_elect && log.term(last_index).is_ok_and(|term| committed.rules_out(last_index, term))
