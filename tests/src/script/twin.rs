@@ -105,6 +105,20 @@ impl Twin {
         all
     }
 
+    /// Whether a leader's message would give this twin its first commit, without reaching beyond the founders' entries.
+    /// raft-rs would take that commit, and a core must not (O44).
+    fn would_begin_with_bootstrap(&self, message: &Message) -> bool {
+        let log = &self.raw.raft.raft_log;
+        let ends_in_bootstrap = match message.get_msg_type() {
+            MessageType::MsgAppend => {
+                message.log_term <= 1 && message.entries.iter().all(|entry| entry.term == 1)
+            }
+            MessageType::MsgHeartbeat => log.match_term(message.commit, 1),
+            _ => false,
+        };
+        log.committed == 0 && ends_in_bootstrap
+    }
+
     fn propose(&mut self, entry: &Entry) {
         let mut message = Message { from: self.raw.raft.id, ..Message::default() };
         message.set_msg_type(MessageType::MsgPropose);
@@ -174,9 +188,13 @@ impl Twins {
     }
 
     /// A core has taken a message.
-    pub(super) fn stepped(&mut self, node: &Node, message: Message) {
+    pub(super) fn stepped(&mut self, node: &Node, mut message: Message) {
         let id = node.id;
         let Some(twin) = self.twins.get(&id) else { return };
+        if twin.would_begin_with_bootstrap(&message) {
+            message.commit = 0;
+        }
+
         let raft = &twin.raw.raft;
         if raft.state == StateRole::Leader && node.core.vitals().role != Role::Leader {
             // This message deposed the core. raft-rs tells the next leader its commit index, and the twin's may be
