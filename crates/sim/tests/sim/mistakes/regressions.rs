@@ -88,7 +88,9 @@ fn a_wiped_founder_that_its_own_cluster_refuses_is_told_to_be_replaced() {
 /// Most founders were wiped and have bootstrapped again, when the real survivor returns. Its answer ends their starts.
 #[test]
 fn a_refused_rescue_advises_no_start_that_a_survivor_would_end() {
-    Tally::of(158, "OARLOCK_SEED=158", World::run).conclude(&[]);
+    // Within these rounds, the two bootstrap again, but have no leader yet.
+    let actions = [Stop(2), Hurry(16), Lose(0b011), Start(2)];
+    play(false, &actions, &["begins a second history from the same call", "gives way"]);
 }
 
 #[test]
